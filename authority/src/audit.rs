@@ -133,7 +133,7 @@ impl Command {
             Self::ReportCompromise { .. } => "compromise.report",
             Self::CloseCompromise { .. } => "compromise.close",
             Self::AdmitAgent { .. } => "agent.join",
-            Self::RemoveAgent { .. } => "agent.remove",
+            Self::RemoveAgent { .. } | Self::RetireAgent { .. } => "agent.remove",
             Self::Release { .. } => "certificate.release",
             Self::AdmitDatacenter(_) | Self::ReattachDatacenter(_) => "datacenter.join",
             Self::AnnounceDatacenter(_) => "datacenter.update",
@@ -225,6 +225,8 @@ impl Command {
             | Self::DescribeCaConfig { .. }
             | Self::ConfirmJwtKey { .. }
             | Self::NoteFlows(_)
+            | Self::UpdateInstances(_)
+            | Self::UpdateNodes(_)
             | Self::StageRestore(_) => return None,
         })
     }

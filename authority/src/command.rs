@@ -17,6 +17,7 @@ use crate::{
     acme::AcmeCommand,
     agent::{AgentToken, LaggingAgents, ProvenNode},
     ca_config::{CaConfig, CaSettings},
+    catalog::{NodeChange, NodeUpdate},
     crl::CrlCommand,
     exposure::Dismissal,
     external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
@@ -205,7 +206,7 @@ pub enum Command {
         /// SHA-256 of the agent's SubjectPublicKeyInfo.
         public_key: Digest,
     },
-    /// Removes an agent, so that its key no longer authenticates.
+    /// Removes an agent, so that its key no longer authenticates. Deletes its instances, even if it has already left.
     RemoveAgent {
         node: Name,
         /// The revision of the agent's record, for compare-and-set.
@@ -625,4 +626,14 @@ pub enum Command {
     AssignDelegatedNames(NameAssignment),
     /// Like [`Self::SetCaConfig`] without a rotation, and also sets `DefaultLeafTTL`.
     SetCaSettings(Box<CaSettings>),
+    /// Changes the instances of several nodes, and marks those nodes as connected.
+    UpdateInstances(Vec<NodeUpdate>),
+    /// Records the connectivity of catalog nodes, and deletes the expired ones.
+    UpdateNodes(Vec<NodeChange>),
+    /// Like [`Self::RemoveAgent`], but keeps the instances as disconnected, because workloads can outlive their agent.
+    RetireAgent {
+        node: Name,
+        /// The revision of the agent's record, for compare-and-set.
+        expected: Revision,
+    },
 }

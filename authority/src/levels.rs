@@ -207,6 +207,8 @@ pub const EXTENDED_NAMES: FeatureLevel = FIFTH;
 pub const LEAF_LIFETIMES: FeatureLevel = FIFTH;
 /// ACME records can have extensions, each key type has its own slot, and only the generated form of a slot is ACME's.
 pub const ACME_EXTENSIONS: FeatureLevel = FIFTH;
+/// Agents can register service instances in the catalog.
+pub const CATALOG: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -252,6 +254,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("RotationControl", "SkipPartnerWait", PARTNER_WAIT),
     ("Scope", "In", NAMESPACES),
     ("SpiffePath", "Account", PROXIES),
+    ("WatchKey", "Catalog", CATALOG),
     ("WatchKey", "CrlReports", CRLS),
     ("WatchKey", "CrlSubscribers", CRLS),
     ("WatchKey", "Crls", CRLS),
@@ -260,7 +263,9 @@ const LATER_VARIANTS: VariantLevels = &[
     ("WatchKey", "FederatedBundles", TRUST),
     ("WatchKey", "Flows", FLOWS),
     ("WatchKey", "JwtKeys", TRUST),
+    ("WatchKey", "Service", CATALOG),
     ("WatchKey", "ServiceNames", SERVICE_NAMES),
+    ("WatchKey", "ServicesGone", CATALOG),
     ("WatchKey", "Tombstones", TOMBSTONES),
     ("Withdrawn", "DrainedIssuer", WITHDRAWN_ISSUERS),
     ("Withdrawn", "Issuer", WITHDRAWN_ISSUERS),
@@ -393,6 +398,7 @@ impl Command {
             Self::RecordLeaf(..) | Self::AssignNames(_) => COMMON_NAMES,
             Self::Acme(_) => ACME,
             Self::Party(_) => LOADED_TRUST,
+            Self::UpdateInstances(_) | Self::UpdateNodes(_) | Self::RetireAgent { .. } => CATALOG,
         }
     }
 }
@@ -490,6 +496,7 @@ impl StateRecord {
             Self::LeafNames(..) | Self::AssignedNames(_) => COMMON_NAMES,
             Self::Acme(_) => ACME,
             Self::Party(_) | Self::KeyRemoval(..) => LOADED_TRUST,
+            Self::CatalogNode(_) | Self::Instance(_) => CATALOG,
         }
     }
 }

@@ -15,6 +15,7 @@
 //! - [`command`] lists every possible change, and [`state`] applies them.
 //! - [`root`], [`issuer`] and [`leaf`] are the three tiers of certificates. [`issuance`] records every leaf.
 //! - [`acl`] evaluates the permissions of tokens, and [`intention`] authorizes connections between services.
+//! - [`catalog`] has the registered instances of each service.
 //! - [`federation`] replicates the primary datacenter's tables to the secondaries.
 //! - [`levels`] has the compatibility rules. Read it before changing anything that is stored or sent.
 
@@ -25,6 +26,7 @@ pub mod audit;
 pub mod backoff;
 pub mod ca_config;
 pub mod capacity;
+pub mod catalog;
 pub mod clock;
 pub mod command;
 pub mod compromise;

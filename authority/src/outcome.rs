@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     acl::AccessorId,
     ca_config::BadCaConfig,
+    catalog::NodeResult,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     intention::{DestinationKey, Party},
     root::Ca,
@@ -33,6 +34,8 @@ pub enum Outcome {
     },
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
+    /// One result per node update, in order. Only a peer that knows the command can receive this outcome.
+    InstancesUpdated(Vec<NodeResult>),
 }
 
 impl Outcome {
@@ -110,9 +113,21 @@ pub enum WatchKey {
     Crls,
     CrlReports,
     CrlSubscribers,
+    /// All instances and nodes in the catalog.
+    Catalog,
+    /// The instances of one service, its proxies and their nodes. The key has its own revision while there are any, and
+    /// otherwise uses the revision of [`WatchKey::ServicesGone`].
+    Service(DestinationKey),
+    /// Fires when a service loses its last instance. It only supplies a revision and has no watchers.
+    ServicesGone,
 }
 
 impl WatchKey {
+    /// Returns the watch key for the instances of exactly this service, with case preserved.
+    pub fn for_service(service: &Name) -> Self {
+        Self::Service(DestinationKey::new(service))
+    }
+
     /// Returns the watch key for the intentions of exactly this destination, with case preserved.
     pub fn for_exact_destination(destination: &Party) -> Self {
         match destination {

@@ -159,6 +159,11 @@ impl Name {
         self.0.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace)
     }
 
+    /// Like [`Self::namespace`], but returns an owned name.
+    pub fn to_namespace(&self) -> Self {
+        self.0.split_once('/').map_or_else(Self::default_namespace, |(namespace, _)| Self(namespace.into()))
+    }
+
     /// Returns a service name without its namespace.
     pub fn local(&self) -> &str {
         self.0.split_once('/').map_or(&self.0, |(_, name)| name)

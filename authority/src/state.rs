@@ -1,12 +1,13 @@
 //! The replicated state of a datacenter, and [`State::apply`], the only function that changes it. Every replica applies
 //! the same log entries and reaches the same state.
 //!
-//! Each table belongs to one of seven parts, whose module comment states its invariants. A part's fields are private.
+//! Each table belongs to one of eight parts, whose module comment states its invariants. A part's fields are private.
 //! Its rules write only its own tables, and borrow the other parts that they read. `commands` and `queries` combine the
 //! parts.
 
 mod access;
 mod apply_context;
+mod catalog;
 mod check;
 mod cluster;
 mod commands;
@@ -25,6 +26,7 @@ mod roots;
 use self::apply_context::ApplyContext;
 pub use self::{
     access::AccessState,
+    catalog::CatalogState,
     cluster::{ClusterState, identity::Cluster},
     differences::RecordChange,
     federation::FederationState,
@@ -56,6 +58,7 @@ pub struct State {
     access: AccessState,
     revocation: RevocationState,
     recovery: RecoveryState,
+    catalog: CatalogState,
     revisions: Revisions,
 }
 
@@ -114,6 +117,7 @@ impl State {
 
         self.store_pending(change);
         self.revisions.record_touched(change, &self.cluster);
+        self.revisions.forget_deleted_services(change, &self.catalog);
     }
 
     /// Stores the tombstones and revisions that the rules have added to `change`. This runs after every command. A
@@ -157,6 +161,10 @@ impl State {
 
     pub const fn recovery(&self) -> &RecoveryState {
         &self.recovery
+    }
+
+    pub const fn catalog(&self) -> &CatalogState {
+        &self.catalog
     }
 
     pub const fn revisions(&self) -> &Revisions {

@@ -17,6 +17,11 @@ impl<T: Ord + Clone> TenantCounts<T> {
         self.0.get(tenant).copied().unwrap_or_default()
     }
 
+    /// Returns the tenants that have records.
+    pub(crate) fn tenants(&self) -> impl Iterator<Item = &T> {
+        self.0.keys()
+    }
+
     pub(crate) fn increment(&mut self, tenant: T) {
         *self.0.entry(tenant).or_default() += 1;
     }

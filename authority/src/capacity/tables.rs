@@ -17,6 +17,7 @@ use crate::{
         ORDER_BYTES_PER_CREDENTIAL_MAX, REVOCATIONS_PER_CREDENTIAL_MAX, Resource,
     },
     agent::{AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NODE_RESERVED, AGENTS_MAX},
+    catalog::{INSTANCES_MAX, INSTANCES_PER_AGENT_MAX, INSTANCES_PER_SERVICE_MAX},
     compromise::COMPROMISED_MAX,
     crl::{
         CRLS_MAX,
@@ -439,6 +440,19 @@ pub const TABLES: &[TableLimit] = &[
         shares: &[],
         when_full: RefusesOperator,
         count: |state| state.federation().forbidden_promotions().len(),
+    },
+    TableLimit {
+        name: "instances",
+        records: "service instances",
+        limit: INSTANCES_MAX,
+        shares: &[
+            (INSTANCES_PER_AGENT_MAX, "per agent"),
+            (INSTANCES_PER_SERVICE_MAX, "per service"),
+            (share(INSTANCES_MAX), PER_NAMESPACE),
+            (INSTANCES_MAX - reserve(INSTANCES_MAX), WITHOUT_OPERATORS),
+        ],
+        when_full: Fails { remedy: "Look for instances that no longer run with `carrack service list`" },
+        count: |state| state.catalog().instance_count(),
     },
 ];
 

@@ -191,6 +191,9 @@ impl Command {
             | Self::AnnounceProxies(_)
             | Self::ConfirmMesh(_)
             | Self::Party(_)
+            | Self::UpdateInstances(_)
+            | Self::UpdateNodes(_)
+            | Self::RetireAgent { .. }
             | Self::NoteFlows(_) => true,
             Self::Acme(command) => !matches!(command, AcmeCommand::ResealKey { .. }),
             Self::Crl(command) => !matches!(command, CrlCommand::ReleaseIssuers(_)),

@@ -170,6 +170,11 @@ impl State {
             }
             Command::AdmitAgent { secret, node, public_key } => self.admit_agent(change, secret, node, *public_key),
             Command::RemoveAgent { node, expected } => self.remove_agent(change, node, *expected),
+            Command::RetireAgent { node, expected } => self.retire_agent(change, node, *expected),
+            Command::UpdateInstances(updates) => {
+                self.catalog.update_instances(change, &self.cluster, &self.access, updates)
+            }
+            Command::UpdateNodes(node_changes) => self.catalog.update_nodes(change, &self.cluster, node_changes),
             Command::PutIntention { expected, intention } => {
                 self.access.put_intention(change, &self.cluster, &self.federation, *expected, intention)
             }

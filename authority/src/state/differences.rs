@@ -99,10 +99,21 @@ impl Differences {
 }
 
 impl State {
-    /// Returns the administrative records that differ in `after`. Certificates, traffic and replication progress are
-    /// not compared. The header stands for the CA configuration.
+    /// Returns the administrative records that differ in `after`. Certificates, traffic, the catalog and replication
+    /// progress are not compared. The header stands for the CA configuration.
     pub fn differences(&self, after: &Self) -> Vec<RecordChange> {
-        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
+        let Self {
+            cluster,
+            federation,
+            roots,
+            issuance,
+            access,
+            revocation,
+            recovery,
+            catalog: _,
+            revisions: _,
+            index: _,
+        } = self;
 
         let mut differences = Differences::default();
         cluster.compare(&after.cluster, &mut differences);

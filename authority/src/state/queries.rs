@@ -2,6 +2,7 @@
 
 mod access;
 mod acme;
+mod catalog;
 mod compromise;
 mod crl_exchange;
 mod crls;

@@ -24,6 +24,7 @@ use crate::{
     acme::AcmeRecord,
     agent::{Acknowledgement, Agent, AgentToken, ProvenNode},
     ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
+    catalog::{CatalogNode, StoredInstance},
     clock::ClusterClock,
     compromise::CompromisedServer,
     crl::CrlStateRecord,
@@ -266,6 +267,9 @@ pub enum StateRecord {
     ChargedRevocation(Serial, Name),
     Switchover(Arc<Switchover>),
     LeafLifetimes(LeafLifetimes),
+    CatalogNode(Arc<CatalogNode>),
+    /// A service instance. This record follows its node's record.
+    Instance(Arc<StoredInstance>),
 }
 
 impl StateRecord {
@@ -321,7 +325,8 @@ impl State {
 
     /// Like [`Self::to_records`], but omits the issuance records up to `sequence` without reading them.
     pub fn to_records_with_issuances_after(&self, sequence: u64) -> impl Iterator<Item = StateRecord> + '_ {
-        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions, index: _ } = self;
+        let Self { cluster, federation, roots, issuance, access, revocation, recovery, catalog, revisions, index: _ } =
+            self;
 
         let mut sections = Sections::default();
         sections.add(Section::Head, [self.head_record()]);
@@ -332,6 +337,7 @@ impl State {
         access.list_records(&mut sections);
         revocation.list_records(&mut sections);
         recovery.list_records(&mut sections);
+        catalog.list_records(&mut sections);
         revisions.list_records(&mut sections);
 
         sections.into_records()

@@ -5,7 +5,7 @@ mod records;
 
 use imbl::OrdMap;
 
-use super::{AccessState, ApplyContext, ClusterState, apply_context::ChangedDestination};
+use super::{AccessState, ApplyContext, CatalogState, ClusterState, apply_context::ChangedDestination};
 use crate::{
     federation::{ChangeHistory, Table, table_keys},
     id::Revision,
@@ -123,6 +123,15 @@ impl Revisions {
             let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
             if !has_own && cluster.supports(key.level()) {
                 self.modified.insert(*key, change.revision());
+            }
+        }
+    }
+
+    /// Drops the revision of each service that has lost its last instance, so short-lived names do not leak memory.
+    pub(super) fn forget_deleted_services(&mut self, change: &ApplyContext, catalog: &CatalogState) {
+        for key in &change.touched {
+            if matches!(key, WatchKey::Service(service) if !catalog.has_service(service)) {
+                self.modified.remove(key);
             }
         }
     }

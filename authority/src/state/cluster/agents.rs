@@ -11,8 +11,9 @@ use crate::{
         AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NODE_RESERVED, AGENTS_MAX, Agent, AgentToken,
         ProvenNode,
     },
+    command::Command,
     id::Digest,
-    levels::readers::Reader,
+    levels::{CATALOG, readers::Reader},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{AccessState, ApplyContext, check},
@@ -43,6 +44,18 @@ impl ClusterState {
     /// Returns the Kubernetes node that the agent with this key proved at its login.
     pub fn proven_node(&self, agent_key: &Digest) -> Option<&Arc<ProvenNode>> {
         self.proven_nodes.get(agent_key)
+    }
+
+    /// Returns the command that removes an agent that leaves by itself, or that has been disconnected for too long.
+    pub fn retirement_command(&self, agent: &Agent) -> Command {
+        let node = agent.node.clone();
+        let expected = agent.modified;
+
+        if self.supports(CATALOG) {
+            Command::RetireAgent { node, expected }
+        } else {
+            Command::RemoveAgent { node, expected }
+        }
     }
 
     /// Returns the agent token whose secret has this digest.

@@ -39,6 +39,7 @@ impl State {
         self.federation.clamp_sync_times(target);
         self.roots.clamp_report_times(target);
         self.roots.clamp_party_times(target);
+        self.catalog.clamp_disconnection_times(change, target);
         self.roots.restart_partner_wait(change);
         Ok(Outcome::Done)
     }

@@ -15,7 +15,18 @@ use crate::{
 
 impl State {
     pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
-        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
+        let Self {
+            cluster,
+            federation,
+            roots,
+            issuance,
+            access,
+            revocation,
+            recovery,
+            catalog,
+            revisions: _,
+            index: _,
+        } = self;
 
         cluster.require_primary("the list of datacenters")?;
         let Some(removed) = federation.datacenter(name).cloned() else {
@@ -29,6 +40,7 @@ impl State {
         access.on_remove_datacenter();
         revocation.on_remove_datacenter();
         recovery.on_remove_datacenter(&removed);
+        catalog.on_federation_change();
         Ok(Outcome::Done)
     }
 

@@ -31,9 +31,22 @@ impl State {
         node: &Name,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
+        self.retire_agent(change, node, expected)?;
+        self.catalog.delete_node(change, node);
+        Ok(Outcome::Done)
+    }
+
+    /// Removes an agent, but keeps its instances for the next agent with this node name.
+    pub(super) fn retire_agent(
+        &mut self,
+        change: &mut ApplyContext,
+        node: &Name,
+        expected: Revision,
+    ) -> Result<Outcome, Rejection> {
         let Some(agent) = self.cluster.agent(node).cloned() else { return Ok(Outcome::Done) };
         check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
 
+        self.catalog.disconnect_node(change, node);
         self.revocation.remove_crl_subscribers_of(change, node);
         self.retire_party_of_agent(change, node);
         self.cluster.delete_agent(change, &agent);

@@ -10,7 +10,18 @@ impl State {
     /// Deletes the contents of a namespace whose record has just been marked as deleted. A secondary calls this again
     /// for each new version of that record, so the parts must be idempotent.
     pub(super) fn delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) -> Result<(), Rejection> {
-        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
+        let Self {
+            cluster,
+            federation,
+            roots,
+            issuance,
+            access,
+            revocation,
+            recovery,
+            catalog,
+            revisions: _,
+            index: _,
+        } = self;
 
         access.on_delete_namespace(change, cluster, record)?;
         issuance.on_delete_namespace(change, cluster, federation, roots, revocation, record);
@@ -19,6 +30,7 @@ impl State {
         roots.on_delete_namespace();
         revocation.on_delete_namespace();
         recovery.on_delete_namespace();
+        catalog.on_delete_namespace(change, record);
         Ok(())
     }
 }

@@ -89,7 +89,18 @@ impl State {
     }
 
     pub(super) fn promote_parts(&mut self, change: &mut ApplyContext, root_key: Option<&(KeyId, SealedKey)>) {
-        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
+        let Self {
+            cluster,
+            federation,
+            roots,
+            issuance,
+            access,
+            revocation,
+            recovery,
+            catalog,
+            revisions: _,
+            index: _,
+        } = self;
 
         cluster.on_promote(change);
         federation.on_promote();
@@ -98,5 +109,6 @@ impl State {
         access.on_promote(change);
         revocation.on_promote();
         recovery.on_promote(federation);
+        catalog.on_federation_change();
     }
 }

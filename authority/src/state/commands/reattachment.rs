@@ -53,7 +53,18 @@ impl State {
     }
 
     fn reattach_parts(&mut self, change: &mut ApplyContext, reattachment: &Reattachment) {
-        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
+        let Self {
+            cluster,
+            federation,
+            roots,
+            issuance,
+            access,
+            revocation,
+            recovery,
+            catalog,
+            revisions: _,
+            index: _,
+        } = self;
 
         // This part comes first, because it reads the former primary's record.
         recovery.on_reattach(change, cluster, federation, reattachment);
@@ -64,5 +75,6 @@ impl State {
         issuance.on_reattach(reattachment);
         access.on_reattach();
         revocation.on_reattach(reattachment);
+        catalog.on_federation_change();
     }
 }

@@ -63,7 +63,18 @@ impl State {
     }
 
     fn recover_parts(&mut self, change: &mut ApplyContext, member: &Member, server_root: &NewRoot) {
-        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
+        let Self {
+            cluster,
+            federation,
+            roots,
+            issuance,
+            access,
+            revocation,
+            recovery,
+            catalog,
+            revisions: _,
+            index: _,
+        } = self;
 
         cluster.on_recover(change, member);
         federation.on_recover();
@@ -72,6 +83,7 @@ impl State {
         access.on_recover();
         revocation.on_recover();
         recovery.on_recover(cluster, federation);
+        catalog.on_recover();
     }
 
     /// Adds a root that the lost servers published after the backup.

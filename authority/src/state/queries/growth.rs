@@ -40,6 +40,7 @@ impl State {
                 is_new(&assignment.expected)
             }
             Command::PutServiceIntentions { destination, .. } => !self.access.intentions().has_destination(destination),
+            Command::UpdateInstances(updates) => updates.iter().any(|update| self.catalog.adds_instance(update)),
             Command::Bootstrap(_)
             | Command::RaiseFeatureLevel { .. }
             | Command::CreateJoinToken(_)
@@ -69,6 +70,8 @@ impl State {
             | Command::ReplicateFromPrimary(_)
             | Command::AnnounceServersOf { .. }
             | Command::RemoveAgent { .. }
+            | Command::RetireAgent { .. }
+            | Command::UpdateNodes(_)
             | Command::Release { .. }
             | Command::DeleteIntention { .. }
             | Command::DeleteServiceIntentions { .. }

@@ -9,7 +9,7 @@ impl State {
     }
 
     /// Returns the revision of the last change to a watched table or record. Tokens and agents store their revision in
-    /// their own record. Destinations without intentions share one revision.
+    /// their own record. Destinations without intentions share one revision, and so do services without instances.
     // Recursive inlining and loop unrolling grew this function to 155 KB of machine code.
     #[inline(never)]
     pub fn modified(&self, key: &WatchKey) -> Revision {
@@ -23,6 +23,9 @@ impl State {
                 agent.map_or_else(|| self.modified(&WatchKey::Agents), |agent| agent.modified)
             }
             WatchKey::IntentionsOf(_) => self.revisions.modified_in_any_case(key),
+            WatchKey::Service(_) => {
+                self.revisions.last_change(key).unwrap_or_else(|| self.modified(&WatchKey::ServicesGone))
+            }
             key => self.revisions.last_change(key).unwrap_or_default(),
         }
     }

@@ -38,6 +38,7 @@ impl StateBuilder {
         let mut state = self.state.ok_or(InvalidSnapshot::NoHead)?;
         state.revisions.rebuild_uppercase_revisions(&state.access);
 
+        state.catalog.check_loaded()?;
         if let Some(sequence) = state.issuance.log().names_without_record() {
             return Err(contradiction(
                 format!("the DNS name list of issuance record {sequence}"),
@@ -174,6 +175,8 @@ impl State {
             | StateRecord::FormerTakeover(_)
             | StateRecord::Switchover(_)
             | StateRecord::HandbackHold => self.recovery.load_record(record),
+
+            StateRecord::CatalogNode(_) | StateRecord::Instance(_) => self.catalog.load_record(record),
 
             StateRecord::Modified(..) | StateRecord::Changed(..) | StateRecord::Forgotten(..) => {
                 self.revisions.load_record(record, self.index)

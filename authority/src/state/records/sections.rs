@@ -103,6 +103,8 @@ pub(in crate::state) enum Section {
     ChargedRevocations,
     Switchover,
     LeafLifetimes,
+    CatalogNodes,
+    Instances,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -111,6 +111,8 @@ impl StateRecord {
             | Self::UnforwardedRevocation(_)
             | Self::ChargedRevocation(..)
             | Self::Flow(_)
+            | Self::CatalogNode(_)
+            | Self::Instance(_)
             | Self::Clock(_)
             | Self::RolledBack(_)
             | Self::RequestedRoot(_)

@@ -1,0 +1,50 @@
+//! Updates the tables after a recovery, a change in the federation or the deletion of a namespace. Every method lists
+//! all fields without `..`, so a new table does not compile until all of them handle it.
+
+use super::CatalogState;
+use crate::{acl::Role, state::ApplyContext};
+
+impl CatalogState {
+    pub(in crate::state) fn on_recover(&mut self) {
+        // The backup's instances stay, so proxies have addresses until the agents report again.
+        let Self { nodes: _, by_node: _, by_service: _, by_mesh_service: _, namespace_counts: _, watch_counts: _ } =
+            self;
+    }
+
+    /// Runs after a promotion, a reattachment or the removal of another datacenter.
+    pub(in crate::state) fn on_federation_change(&mut self) {
+        // Instances belong to this datacenter, whichever role it has.
+        let Self { nodes: _, by_node: _, by_service: _, by_mesh_service: _, namespace_counts: _, watch_counts: _ } =
+            self;
+    }
+
+    pub(in crate::state) fn on_delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) {
+        let Self {
+            by_service,
+            namespace_counts,
+            // The calls below update these.
+            nodes: _,
+            by_node: _,
+            by_mesh_service: _,
+            watch_counts: _,
+        } = self;
+
+        let Some(namespace) = namespace_counts.tenants().find(|name| name.as_str() == record.namespace()) else {
+            return;
+        };
+
+        // The namespace is a prefix of its services' names, so they are adjacent and sort shortly after it.
+        let instances: Vec<_> = by_service
+            .starting_at(namespace)
+            .filter(|stored| stored.instance.definition.service.namespace() == namespace.as_str())
+            .take(namespace_counts.get(namespace))
+            .map(|stored| (stored.node.clone(), stored.instance.definition.key()))
+            .collect();
+
+        for (name, key) in &instances {
+            let address = self.node(name).expect("every instance has a node").address;
+            self.delete_instance(change, name, key);
+            self.advance_node(change, name, address);
+        }
+    }
+}

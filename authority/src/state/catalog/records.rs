@@ -1,0 +1,48 @@
+//! Converts this part's tables to and from snapshot records.
+
+use super::CatalogState;
+use crate::state::{
+    InvalidSnapshot, StateRecord,
+    records::{
+        contradiction, ensure_unique,
+        sections::{Section, Sections},
+    },
+};
+
+impl CatalogState {
+    pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
+        let Self {
+            nodes,
+            by_node,
+            // These are rebuilt from the instances.
+            by_service: _,
+            by_mesh_service: _,
+            namespace_counts: _,
+            watch_counts: _,
+        } = self;
+
+        sections.add(Section::CatalogNodes, nodes.values().cloned().map(StateRecord::CatalogNode));
+        sections.add(Section::Instances, by_node.all().cloned().map(StateRecord::Instance));
+    }
+
+    pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
+        match record {
+            StateRecord::CatalogNode(node) => {
+                ensure_unique("a catalog node", self.nodes.insert(node.name.clone(), node))
+            }
+            StateRecord::Instance(stored) if self.node(&stored.node).is_none() => {
+                Err(contradiction(format!("an instance on the node `{}`", stored.node), "the node does not exist"))
+            }
+            StateRecord::Instance(stored) => ensure_unique("a service instance", self.insert(stored)),
+            _ => unreachable!("`State::put_record` passes each record to its owner"),
+        }
+    }
+
+    /// Runs the check that needs all records.
+    pub(in crate::state) fn check_loaded(&self) -> Result<(), InvalidSnapshot> {
+        match self.nodes.keys().find(|name| self.by_node.count(name) == 0) {
+            Some(name) => Err(contradiction(format!("the catalog node `{name}`"), "the node has no instances")),
+            None => Ok(()),
+        }
+    }
+}
