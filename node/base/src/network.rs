@@ -6,7 +6,7 @@ mod send_queue;
 use std::{io, net::SocketAddr};
 
 use carrack_ports::BoxedStream;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::log::debug;
@@ -21,7 +21,12 @@ pub trait Network: Send + Sync {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listen>>>;
 
     /// Connects to `host:port`.
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>>;
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
+        self.connect_with_local_address(address).map_ok(|(stream, _)| stream).boxed()
+    }
+
+    /// Connects to `host:port`, and also returns the address of the local end of the connection.
+    fn connect_with_local_address(&self, address: &str) -> BoxFuture<'static, io::Result<(BoxedStream, SocketAddr)>>;
 
     /// Returns every address that `host:port` resolves to.
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
@@ -42,12 +47,14 @@ impl Network for Tcp {
         async move { Ok(Box::new(bind(address)?) as Box<dyn Listen>) }.boxed()
     }
 
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
+    fn connect_with_local_address(&self, address: &str) -> BoxFuture<'static, io::Result<(BoxedStream, SocketAddr)>> {
         let address = address.to_owned();
         async move {
             let stream = TcpStream::connect(address).await?;
             enable_nodelay(&stream);
-            Ok(Box::new(stream) as BoxedStream)
+
+            let local_address = stream.local_addr()?;
+            Ok((Box::new(stream) as BoxedStream, local_address))
         }
         .boxed()
     }

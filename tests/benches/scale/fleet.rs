@@ -14,6 +14,7 @@ use carrack_base::{
     tls::client::ServerRoots,
 };
 use carrack_ports::BoxedStream;
+use carrack_proto::agent::subscribe::What;
 use carrack_tests::{
     cluster::Cluster,
     grpc::{connect_agent_over, join_agent},
@@ -23,6 +24,7 @@ use carrack_tests::{
 use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use serde_json::json;
 use tokio::{net::TcpSocket, task::JoinSet, time::timeout};
+use tonic::transport::Channel;
 
 use crate::{
     follower::{StreamTracker, follow},
@@ -36,10 +38,21 @@ const DESTINATIONS: usize = 100;
 pub(crate) struct Fleet {
     tracker: Arc<StreamTracker>,
     streams: JoinSet<()>,
+    channels: Vec<Channel>,
 }
 
 impl Fleet {
     pub(crate) fn connect(cluster: &Cluster, agents: usize, tracker: Arc<StreamTracker>) -> anyhow::Result<Self> {
+        Self::connect_with_topics(cluster, agents, tracker, |_| Vec::new())
+    }
+
+    /// Like [`Self::connect`]. Each agent also subscribes to the topics that `extra_topics` returns for its number.
+    pub(crate) fn connect_with_topics(
+        cluster: &Cluster,
+        agents: usize,
+        tracker: Arc<StreamTracker>,
+        extra_topics: impl Fn(usize) -> Vec<What>,
+    ) -> anyhow::Result<Self> {
         OpenFileLimit::raise();
         let roots = &ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
         let operator = &cluster.leader_server().client().with_token(&cluster.token);
@@ -59,17 +72,26 @@ impl Fleet {
 
         runtime().block_on(async {
             let mut streams = JoinSet::new();
-            let mut channels = stream::iter(0..agents).map(join).buffer_unordered(CLIENTS);
-            while let Some(channel) = channels.try_next().await? {
-                let destination = format!("service-{}", streams.len() % DESTINATIONS);
-                streams.spawn(follow(channel, secret, vec![destination], tracker.clone()));
+            let mut channels = Vec::new();
+            let mut joining = stream::iter(0..agents).map(join).buffer_unordered(CLIENTS);
+            while let Some(channel) = joining.try_next().await? {
+                let mut topics = vec![What::Destination(format!("service-{}", streams.len() % DESTINATIONS))];
+                topics.extend(extra_topics(streams.len()));
+
+                streams.spawn(follow(channel.clone(), secret, topics, tracker.clone()));
+                channels.push(channel);
             }
 
             timeout(wait::DEFAULT_TIMEOUT, tracker.complete(agents))
                 .await
                 .context("the agents did not receive their state")??;
-            Ok(Self { tracker, streams })
+            Ok(Self { tracker, streams, channels })
         })
+    }
+
+    /// Returns each agent's connection to its server.
+    pub(crate) fn channels(&self) -> &[Channel] {
+        &self.channels
     }
 
     /// Closes the agents' streams. Fails if a server has already closed any of them.
@@ -82,14 +104,17 @@ impl Fleet {
 struct LoopbackHost(Ipv4Addr);
 
 impl Network for LoopbackHost {
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
+    fn connect_with_local_address(&self, address: &str) -> BoxFuture<'static, io::Result<(BoxedStream, SocketAddr)>> {
         let source = SocketAddr::from((self.0, 0));
         let address = address.parse();
         Box::pin(async move {
             let socket = TcpSocket::new_v4()?;
             socket.bind(source)?;
             socket.set_nodelay(true)?;
-            Ok(Box::new(socket.connect(address.map_err(io::Error::other)?).await?) as BoxedStream)
+
+            let stream = socket.connect(address.map_err(io::Error::other)?).await?;
+            let local_address = stream.local_addr()?;
+            Ok((Box::new(stream) as BoxedStream, local_address))
         })
     }
 

@@ -2,7 +2,7 @@
 //! first contact, a pinned digest of the server CA's root. In both cases the certificate must identify a server of that
 //! root's cluster.
 
-use std::{io, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use carrack_authority::{
     id::Digest,
@@ -150,10 +150,17 @@ impl ClientDialer {
 
     /// Connects to `host:port`. If the server's certificate is rejected, the error contains a [`PeerRefusal`].
     pub async fn dial(&self, address: &str) -> io::Result<TlsStream<BoxedStream>> {
-        let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
+        self.dial_with_local_address(address).await.map(|(stream, _)| stream)
+    }
+
+    /// Like [`Self::dial`], but also returns the address of the local end of the connection.
+    pub async fn dial_with_local_address(&self, address: &str) -> io::Result<(TlsStream<BoxedStream>, SocketAddr)> {
+        let opening = self.network.connect_with_local_address(address);
+        let (stream, local_address) = timeout(CONNECT_TIMEOUT, opening).await.map_err(timed_out)??;
+
         let connecting = self.connector.connect(placeholder_server_name(), stream);
         let connected = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?;
-        connected.map_err(explain)
+        Ok((connected.map_err(explain)?, local_address))
     }
 
     /// Returns the certificate chain that the server presented, leaf first.
