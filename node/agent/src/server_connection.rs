@@ -396,15 +396,21 @@ impl ServerLink {
         let address = server.to_owned();
         let has_expired = Arc::new(AtomicBool::new(false));
         let expiry_flag = has_expired.clone();
+        let state_cache = self.state_cache.clone();
         let dial = move || {
             let dialer = dialer.clone();
             let address = address.clone();
             let expiry_flag = expiry_flag.clone();
+            let state_cache = state_cache.clone();
             async move {
-                let dialled = dialer.dial(&address).await;
+                let dialled = dialer.dial_with_local_address(&address).await;
                 let refusal = dialled.as_ref().err().and_then(PeerRefusal::find_in);
                 expiry_flag.store(matches!(refusal, Some(PeerRefusal::Expired { .. })), Ordering::Release);
-                dialled.map(|stream| Box::new(stream) as carrack_ports::BoxedStream)
+
+                dialled.map(|(stream, local_address)| {
+                    state_cache.record_local_address(local_address.ip());
+                    Box::new(stream) as carrack_ports::BoxedStream
+                })
             }
         };
 

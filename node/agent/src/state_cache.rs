@@ -1,8 +1,10 @@
-//! The agent's cache of state from its servers: the trust bundle, token permissions, intentions and revoked leaves. The
-//! connected server keeps it up to date. While disconnected, the agent makes decisions from the last state that it
-//! received.
+//! The agent's cache of state from its servers: the trust bundle, token permissions, intentions, revoked leaves and
+//! service endpoints. The connected server keeps it up to date. While disconnected, the agent makes decisions from the
+//! last state that it received.
 
+mod catalog_revision;
 mod changes;
+mod endpoints;
 mod last_contact;
 mod not_yet_valid;
 mod revoked;
@@ -11,6 +13,7 @@ mod updates;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -41,8 +44,12 @@ use tokio::{
 };
 use uuid::Uuid;
 
-pub use self::last_contact::LastContact;
-use self::{not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
+pub use self::{
+    catalog_revision::CatalogRevision,
+    endpoints::{ENDPOINT_TOPICS_MAX, EndpointsError, EndpointsWatch},
+    last_contact::LastContact,
+};
+use self::{endpoints::EndpointTopics, not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
 use crate::known_revocations::KnownRevocations;
 
 /// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
@@ -95,6 +102,8 @@ pub(super) enum Topic {
     Destination(Name),
     /// The revoked leaves.
     Revoked,
+    /// The mTLS addresses of this service. They are cached in [`EndpointTopics`], under different rules.
+    Endpoints(Name),
 }
 
 /// The cached state of a topic.
@@ -159,13 +168,14 @@ struct Topics {
     /// The requests that are queued for the connected server. `None` while disconnected, because the agent resubscribes
     /// to every topic when it reconnects.
     asks: Option<VecDeque<TopicRequest>>,
+    endpoints: EndpointTopics,
 }
 
 /// A request to the connected server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TopicRequest {
     /// Subscribes to a topic, with the ACL token secret that authorizes the subscription. For a token's permissions, it
-    /// is that token's secret. For a service's intentions, it is that of a token that may read them.
+    /// is that token's secret. For a service's intentions or endpoints, it is that of a token that may read them.
     Subscribe(Topic, Option<Uuid>),
     /// Unsubscribes from a topic.
     Unsubscribe(Topic),
@@ -195,6 +205,8 @@ pub struct StateCache {
     programs: Programs,
     /// The latest report for the servers. `None` until the first trust bundle has arrived.
     trust_report: watch::Sender<Option<LoadedTrust>>,
+    catalog_revision: watch::Sender<CatalogRevision>,
+    local_address: Mutex<Option<IpAddr>>,
     clock: Arc<dyn WallClock>,
 }
 
@@ -215,6 +227,8 @@ impl StateCache {
             crls: CrlSubscriptions::default(),
             programs: Programs::default(),
             trust_report: watch::Sender::new(None),
+            catalog_revision: watch::Sender::new(CatalogRevision::Unknown),
+            local_address: Mutex::default(),
             clock,
         }
     }
@@ -456,13 +470,14 @@ impl StateCache {
     }
 
     /// Returns the number of subscribed topics of each kind.
-    pub fn topic_counts(&self) -> [(TopicKind, usize); 3] {
+    pub fn topic_counts(&self) -> [(TopicKind, usize); 4] {
         let topics = self.lock();
         let count = |is_of_kind: fn(&Topic) -> bool| topics.slots.keys().filter(|topic| is_of_kind(topic)).count();
         [
             (TopicKind::Token, count(|topic| matches!(topic, Topic::Token(_)))),
             (TopicKind::Destination, count(|topic| matches!(topic, Topic::Destination(_)))),
             (TopicKind::Revoked, count(|topic| matches!(topic, Topic::Revoked))),
+            (TopicKind::Endpoints, topics.endpoints.count()),
         ]
     }
 
@@ -517,6 +532,8 @@ impl StateCache {
         for topic in &idle {
             topics.unsubscribe(topic);
         }
+
+        topics.endpoints.remove_idle();
     }
 
     /// Queues a subscription to every topic for a newly connected server.
@@ -528,7 +545,9 @@ impl StateCache {
     }
 
     pub(super) fn next_request(&self) -> Option<TopicRequest> {
-        self.lock().asks.as_mut()?.pop_front()
+        // Endpoints come last, because each subscription names the subscription of its token.
+        let request = self.lock().asks.as_mut()?.pop_front();
+        request.or_else(|| self.next_endpoints_request())
     }
 
     /// Waits until another request may have been queued.

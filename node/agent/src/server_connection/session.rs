@@ -2,16 +2,17 @@
 
 use std::sync::PoisonError;
 
-use carrack_authority::{acl::token::secret_digest, crl::CRLS_MAX, id::Revision, time::Timestamp};
+use carrack_authority::{acl::token::secret_digest, crl::CRLS_MAX, id::Revision, spiffe::Name, time::Timestamp};
 use carrack_base::log;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     agent::{
-        DisputedRoots, FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response::Update,
-        subscribe,
+        DisputedRoots, FollowRequest, FollowResponse, Heartbeat, Nothing, Subscribe, follow_request,
+        follow_response::Update, subscribe,
     },
     convert::{
         agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
+        catalog::decode_endpoints,
         crl::crl_from_wire,
         party::loaded_trust_to_wire,
     },
@@ -23,7 +24,7 @@ use tonic::{Status, Streaming};
 use super::{
     super::{
         data_directory::ServerContacts,
-        state_cache::{Topic, TopicRequest},
+        state_cache::{CatalogRevision, Topic, TopicRequest},
     },
     BUNDLE_SUBSCRIPTION, Connection, REVISION_REPORT_INTERVAL, STREAM_IDLE_TIMEOUT, Session, StreamEnd,
 };
@@ -35,7 +36,11 @@ impl Session<'_> {
         let mut current = self.link.current.subscribe();
         // A failover may have happened while the stream was being opened.
         current.mark_changed();
-        wait_until_caught_up(&mut responses, state_cache.newest(), self.server).await?;
+
+        let first = wait_until_caught_up(&mut responses, state_cache.newest(), self.server).await?;
+        if let Some(Update::Alive(heartbeat)) = &first.update {
+            state_cache.record_catalog_revision(catalog_revision(heartbeat, Revision(first.revision)));
+        }
 
         let bundle = Subscribe { number: BUNDLE_SUBSCRIPTION, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
         self.outgoing.push_back(follow_request::Payload::Subscribe(bundle));
@@ -106,7 +111,8 @@ impl Session<'_> {
                     .ok_or_else(|| Status::aborted("the agent's update stream has run out of subscription IDs"))?;
                 let number = self.next;
 
-                let authorizing_secret = secret.filter(|_| matches!(topic, Topic::Destination(_)));
+                let authorizing_secret =
+                    secret.filter(|_| matches!(topic, Topic::Destination(_) | Topic::Endpoints(_)));
                 let token_subscription = authorizing_secret
                     .and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
                 let what = match (&topic, secret) {
@@ -114,6 +120,7 @@ impl Session<'_> {
                         subscribe::What::Token(secret.unwrap_or_default().as_bytes().to_vec().into())
                     }
                     (Topic::Destination(name), _) => subscribe::What::Destination(name.to_string()),
+                    (Topic::Endpoints(name), _) => subscribe::What::Endpoints(name.to_string()),
                     (Topic::Revoked, _) => subscribe::What::Revoked(Nothing {}),
                 };
 
@@ -144,6 +151,7 @@ impl Session<'_> {
         let topic = self.by_number.get(&response.number).cloned();
         match (update, topic) {
             (Update::Alive(heartbeat), _) => {
+                state_cache.record_catalog_revision(catalog_revision(&heartbeat, revision));
                 if let Some(time) = heartbeat.server_time {
                     state_cache.record_server_time(Timestamp(time));
                 }
@@ -192,6 +200,15 @@ impl Session<'_> {
             (Update::Revoked(revoked), Some(topic)) => {
                 state_cache.update_revoked(&topic, revoked_from_wire(&revoked).map_err(|error| unreadable(&error))?);
             }
+            (Update::Endpoints(encoded), Some(Topic::Endpoints(service))) => {
+                state_cache.update_endpoints(&service, decode_endpoints(&encoded).map_err(|error| unreadable(&error))?);
+            }
+            (Update::Endpoints(_), Some(_)) => {
+                return Err(Status::internal("the server sent endpoints for another kind of subscription"));
+            }
+            (Update::Refused(reason) | Update::Unavailable(reason), Some(Topic::Endpoints(service))) => {
+                self.handle_endpoints_failure(response.number, &service, reason);
+            }
             (Update::NoToken(_), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
                 state_cache.on_token_not_found(&topic);
@@ -208,6 +225,15 @@ impl Session<'_> {
         Ok(())
     }
 
+    fn handle_endpoints_failure(&mut self, number: u32, service: &Name, reason: String) {
+        if let Some(suppressed) = self.link.log_limiter.admit("endpoints") {
+            log::info!(%service, reason, suppressed, "the server cannot send a service's addresses; any cached list stays in use");
+        }
+
+        self.remove_subscription(number, &Topic::Endpoints(service.clone()));
+        self.link.state_cache.on_endpoints_unavailable(service, reason);
+    }
+
     /// Removes a subscription that the server has ended.
     fn remove_subscription(&mut self, number: u32, topic: &Topic) {
         self.by_number.remove(&number);
@@ -215,19 +241,27 @@ impl Session<'_> {
     }
 }
 
+fn catalog_revision(heartbeat: &Heartbeat, as_of: Revision) -> CatalogRevision {
+    match heartbeat.catalog_revision {
+        Some(node) => CatalogRevision::Known { node: Revision(node), as_of },
+        None => CatalogRevision::Unsupported,
+    }
+}
+
 /// Waits until the server has reached the revision that other servers have sent. A lagging server could send an
 /// intention or a permission that has since been revoked. Each server reports its revision immediately, and then every
-/// few seconds.
+/// few seconds. Returns the first message with that revision.
 pub(super) async fn wait_until_caught_up(
     responses: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
     agent_revision: Revision,
     server: &str,
-) -> Result<(), StreamEnd> {
+) -> Result<FollowResponse, StreamEnd> {
     let deadline = Instant::now() + STREAM_IDLE_TIMEOUT;
     loop {
-        let server_revision = Revision(next_response(responses, deadline).await?.revision);
+        let response = next_response(responses, deadline).await?;
+        let server_revision = Revision(response.revision);
         if server_revision >= agent_revision {
-            return Ok(());
+            return Ok(response);
         }
 
         log::debug!(%server, %server_revision, %agent_revision, "a server's state is stale: this agent has \

@@ -23,7 +23,7 @@ fn heartbeats(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, St
     }))
 }
 
-async fn wait(revisions: &[u64]) -> Result<(), StreamEnd> {
+async fn wait(revisions: &[u64]) -> Result<FollowResponse, StreamEnd> {
     wait_until_caught_up(&mut heartbeats(revisions), Revision(10), "a:8503").await
 }
 

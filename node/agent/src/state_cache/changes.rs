@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use carrack_authority::spiffe::Name;
+use carrack_authority::{acl::token::secret_digest, spiffe::Name};
+use carrack_proto::convert::agent::TokenPermissions;
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -41,6 +42,18 @@ impl StateCache {
         let mut bundle = self.bundles();
         bundle.mark_unchanged();
         DecisionChanges { topics, bundle }
+    }
+
+    /// Waits until `known` is no longer the cached version of a token's permissions. Unlike
+    /// [`Self::wait_for_permission_change`], this also detects a change that happened before the call.
+    pub async fn wait_until_outdated(&self, secret: Uuid, known: &Arc<TokenPermissions>) {
+        let topic = Topic::Token(secret_digest(&secret));
+        let Some(mut state) = self.lock().slots.get(&topic).map(|slot| slot.state.subscribe()) else { return };
+
+        // An error means that the agent has unsubscribed, which also counts as a change.
+        let _ = state
+            .wait_for(|state| !matches!(state, TopicState::Permissions(cached) if Arc::ptr_eq(cached, known)))
+            .await;
     }
 
     /// Subscribes to the trust bundle and the revoked leaves. The future completes at the first change after this call,

@@ -15,7 +15,7 @@ impl WallClock for TestClock {
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
-fn state_cache() -> Arc<StateCache> {
+pub(super) fn state_cache() -> Arc<StateCache> {
     connected_cache(&Arc::new(AtomicU64::new(NOW.0)))
 }
 
@@ -25,15 +25,15 @@ fn connected_cache(clock: &Arc<AtomicU64>) -> Arc<StateCache> {
     state_cache
 }
 
-fn secret(number: u128) -> Uuid {
+pub(super) fn secret(number: u128) -> Uuid {
     Uuid::from_u128(1 << 100 | number)
 }
 
-fn topic_of(number: u128) -> Topic {
+pub(super) fn topic_of(number: u128) -> Topic {
     Topic::Token(secret_digest(&secret(number)))
 }
 
-fn permissions(number: u128, expires_at: Option<Timestamp>) -> TokenPermissions {
+pub(super) fn permissions(number: u128, expires_at: Option<Timestamp>) -> TokenPermissions {
     let accessor = AccessorId(Uuid::from_u128(number));
     let modified = Revision(3);
     let namespace = carrack_authority::spiffe::Name::default_namespace();

@@ -15,7 +15,7 @@ use carrack_base::log;
 use carrack_proto::convert::agent::{BundleUpdate, RevokedLeaves, TokenPermissions};
 use tokio::time::Instant;
 
-use super::{CachedBundle, LastContact, StateCache, Topic, TopicState, Topics};
+use super::{CachedBundle, CatalogRevision, LastContact, StateCache, Topic, TopicState, Topics};
 
 impl StateCache {
     /// Stores a trust bundle. Returns `false` if it is older than the current one, because its server is lagging.
@@ -145,6 +145,7 @@ impl StateCache {
     /// Records that no server is connected.
     pub(crate) fn record_disconnect(&self, error: String) {
         self.lock().asks = None;
+        self.record_catalog_revision(CatalogRevision::Unknown);
         self.contact.send_modify(|contact| {
             contact.server = None;
             contact.last_error = Some(error);

@@ -1,0 +1,149 @@
+//! Tests of the endpoint topics: the feature level gate, outages, retries and bounds.
+
+use carrack_authority::{catalog::EndpointHealth, id::Revision};
+use futures::FutureExt;
+
+use super::*;
+use crate::state_cache::{
+    IDLE_MAX,
+    tests::{permissions, secret, state_cache, topic_of},
+};
+
+const HEARTBEAT: CatalogRevision = CatalogRevision::Known { node: Revision(0), as_of: Revision(1) };
+
+fn service(name: &str) -> Name {
+    Name::parse_service("service", name).unwrap()
+}
+
+fn web() -> Name {
+    service("web")
+}
+
+fn list(health: EndpointHealth) -> Vec<Endpoint> {
+    vec![Endpoint { address: ([192, 0, 2, 1], 8443).into(), health }]
+}
+
+fn poll(watch: &mut EndpointsWatch) -> Option<Result<Vec<Endpoint>, EndpointsError>> {
+    watch.next().now_or_never().map(|result| result.map(|endpoints| endpoints.to_vec()))
+}
+
+fn requests(cache: &StateCache) -> Vec<TopicRequest> {
+    std::iter::from_fn(|| cache.next_request()).collect()
+}
+
+fn subscription(token: u128) -> TopicRequest {
+    TopicRequest::Subscribe(Topic::Endpoints(web()), Some(secret(token)))
+}
+
+fn log_in(cache: &StateCache, token: u128) {
+    cache.subscribe(&topic_of(token), Some(secret(token)));
+    cache.update_permissions(&topic_of(token), permissions(token, None));
+    requests(cache);
+}
+
+/// Returns a watch of `web` that has delivered one passing endpoint.
+fn established_watch() -> (Arc<StateCache>, EndpointsWatch) {
+    let cache = state_cache();
+    cache.record_catalog_revision(HEARTBEAT);
+    log_in(&cache, 1);
+
+    let mut watch = cache.watch_endpoints(&web(), secret(1)).unwrap();
+    assert_eq!(requests(&cache), [subscription(1)]);
+
+    cache.update_endpoints(&web(), list(EndpointHealth::Passing));
+    assert_eq!(poll(&mut watch), Some(Ok(list(EndpointHealth::Passing))));
+    (cache, watch)
+}
+
+#[tokio::test]
+async fn subscription_waits_for_a_server_with_a_catalog() {
+    let cache = state_cache();
+    let mut watch = cache.watch_endpoints(&web(), secret(1)).unwrap();
+    assert_eq!(poll(&mut watch), None);
+    assert_eq!(requests(&cache), []);
+
+    cache.record_catalog_revision(CatalogRevision::Unsupported);
+    assert_eq!(poll(&mut watch), Some(Err(EndpointsError::Unsupported)));
+    assert_eq!(requests(&cache), []);
+
+    cache.record_catalog_revision(HEARTBEAT);
+    assert_eq!(requests(&cache), [subscription(1)]);
+    assert_eq!(poll(&mut watch), None);
+
+    cache.update_endpoints(&web(), Vec::new());
+    assert_eq!(poll(&mut watch), Some(Ok(Vec::new())));
+}
+
+#[tokio::test]
+async fn list_survives_an_outage_and_a_restart_of_its_watcher() {
+    let (cache, watch) = established_watch();
+    cache.record_disconnect("unreachable".into());
+    cache.mark_stale();
+    drop(watch);
+
+    let mut watch = cache.watch_endpoints(&web(), secret(1)).unwrap();
+    assert_eq!(poll(&mut watch), Some(Ok(list(EndpointHealth::Passing))));
+
+    cache.resubscribe_all();
+    cache.record_catalog_revision(HEARTBEAT);
+    assert_eq!(requests(&cache), [TopicRequest::Subscribe(topic_of(1), Some(secret(1))), subscription(1)]);
+
+    cache.update_endpoints(&web(), Vec::new());
+    assert_eq!(poll(&mut watch), Some(Ok(list(EndpointHealth::Unconfirmed))));
+}
+
+#[tokio::test]
+async fn failed_subscription_is_retried_after_a_heartbeat_or_a_new_login() {
+    let (cache, mut watch) = established_watch();
+    cache.on_endpoints_unavailable(&web(), "overloaded".into());
+    assert_eq!(poll(&mut watch), None);
+    assert_eq!(requests(&cache), []);
+
+    cache.record_catalog_revision(HEARTBEAT);
+    assert_eq!(requests(&cache), [subscription(1)]);
+
+    cache.on_token_not_found(&topic_of(1));
+    cache.on_endpoints_unavailable(&web(), "not authorized".into());
+    log_in(&cache, 2);
+    watch.set_secret(secret(2));
+    assert_eq!(requests(&cache), [subscription(2)]);
+}
+
+#[tokio::test]
+async fn empty_list_is_dropped_with_its_last_watch() {
+    let (cache, mut watch) = established_watch();
+    cache.update_endpoints(&web(), Vec::new());
+    assert_eq!(poll(&mut watch), Some(Ok(Vec::new())));
+
+    drop(cache.watch_endpoints(&web(), secret(1)).unwrap());
+    assert_eq!(requests(&cache), []);
+
+    drop(watch);
+    assert_eq!(requests(&cache), [TopicRequest::Unsubscribe(Topic::Endpoints(web()))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_unwatched_lists_become_idle() {
+    let (cache, watch) = established_watch();
+    tokio::time::advance(IDLE_MAX).await;
+    cache.unsubscribe_idle();
+    assert_eq!(cache.lock().endpoints.count(), 1);
+
+    drop(watch);
+    tokio::time::advance(IDLE_MAX).await;
+    cache.unsubscribe_idle();
+    assert_eq!(cache.lock().endpoints.count(), 0);
+}
+
+#[tokio::test]
+async fn full_cache_evicts_only_unwatched_lists() {
+    let (cache, watch) = established_watch();
+    let open = |number| cache.watch_endpoints(&service(&format!("service-{number}")), secret(1));
+
+    let _others: Vec<_> = (1..ENDPOINT_TOPICS_MAX).map(|number| open(number).unwrap()).collect();
+    assert_eq!(open(0).err(), Some(EndpointsError::TooManyServices));
+
+    drop(watch);
+    assert!(open(0).is_ok());
+    assert_eq!(cache.token_count(), 1);
+}
