@@ -6,9 +6,12 @@ pub mod authority_header;
 pub mod callers;
 mod changes;
 mod connection;
+mod discovery;
+mod endpoint_watch;
 mod ext_authz;
 mod identities;
 mod jwt_svids;
+mod registration;
 mod sds;
 mod workload_api;
 
@@ -20,7 +23,7 @@ use carrack_base::{
     open_files::FdQuota,
 };
 use carrack_proto::{
-    envoy_auth::authorization_server::AuthorizationServer,
+    catalog::discovery_server::DiscoveryServer, envoy_auth::authorization_server::AuthorizationServer,
     envoy_secrets::secret_discovery_service_server::SecretDiscoveryServiceServer,
     socket::connections_server::ConnectionsServer, workload::spiffe_workload_api_server::SpiffeWorkloadApiServer,
 };
@@ -32,6 +35,7 @@ use self::{
     callers::{CallerAuthentication, Callers, IdentityError},
     changes::Connections,
     connection::{Listener, accept},
+    discovery::Discovery,
     ext_authz::Authorization,
     identities::Identities,
     sds::Secrets,
@@ -39,8 +43,8 @@ use self::{
 };
 use super::{grpc::host_server, http::agent_api::AgentApiState};
 
-/// Maximum size of an SDS or authorization request. An authorization request from Envoy includes the HTTP headers and
-/// the client's certificate chain.
+/// Maximum size of an SDS, discovery or authorization request. An authorization request from Envoy includes the HTTP
+/// headers and the client's certificate chain.
 const REQUEST_BYTES_MAX: usize = 256 * 1024;
 
 /// The logins of a socket's callers. They stay available after the socket has closed, so that the agent can log out.
@@ -83,8 +87,10 @@ impl Socket {
         let secrets = SecretDiscoveryServiceServer::new(Secrets::new(identities.clone()));
         let authorization = AuthorizationServer::new(Authorization::new(identities.clone()));
         let connections = ConnectionsServer::new(Connections::new(identities.clone()));
+        let discovery = DiscoveryServer::new(Discovery::new(identities.clone()));
         let routes = Routes::new(SpiffeWorkloadApiServer::new(WorkloadApi::new(identities)))
             .add_service(connections)
+            .add_service(discovery.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(secrets.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(authorization.max_decoding_message_size(REQUEST_BYTES_MAX));
 

@@ -27,7 +27,7 @@ use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
 use carrack_server::{federation::forwarding::ForwardedRequest, service::parse_uuid};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use uuid::Uuid;
 
@@ -41,6 +41,8 @@ const PERMISSIONS_TIMEOUT: Duration = Duration::from_secs(5);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a denied login is cached, so that a program that keeps retrying does not send every attempt to the servers.
 const DENIAL_CACHE_TTL: Duration = Duration::from_secs(2);
+/// Interval between the attempts of a program's open streams to get its permissions.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The method for authenticating callers on the socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +101,8 @@ struct Login {
     secret: Mutex<Option<Uuid>>,
     /// The time and reason of the last denial. This lock is held during a login.
     last_denial: tokio::sync::Mutex<Option<(Instant, String)>>,
+    /// Held by the one stream that retries, so that a gateway's thousands of streams do not each send logins.
+    retry_turn: tokio::sync::Mutex<()>,
 }
 
 impl Login {
@@ -173,6 +177,31 @@ impl Callers {
         let permissions = self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
         log::info!(%caller, token = %permissions.accessor, "a program connected to the agent's socket has logged in");
         Ok((secret, permissions))
+    }
+
+    /// Like [`Self::permissions`], but retries until the program is accepted or denied. The program ends the wait by
+    /// closing its stream.
+    pub(super) async fn wait_for_permissions(
+        &self,
+        caller: &Caller,
+    ) -> Result<(Uuid, Arc<TokenPermissions>), IdentityError> {
+        let login = self.login(caller);
+        if let Some(Ok(cached)) = self.cached_permissions(&login).await {
+            return Ok(cached);
+        }
+
+        let _turn = login.retry_turn.lock().await;
+        loop {
+            let reason = match self.permissions(caller).await {
+                Err(IdentityError::Unavailable(reason)) => reason,
+                decided => return decided,
+            };
+
+            if let Some(suppressed) = self.log_limiter.admit("unavailable") {
+                log::warn!(%caller, why = reason, suppressed, "cannot check the permissions of a local program; retrying");
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Returns the secrets of the cached login tokens.

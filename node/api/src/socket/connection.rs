@@ -50,7 +50,7 @@ impl Listener {
 
 /// The unit of the connection limit. Many pods have the same user ID.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum ConnectionOwner {
+pub(super) enum ConnectionOwner {
     User(u32),
     Pod(String),
 }

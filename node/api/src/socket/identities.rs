@@ -18,7 +18,10 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::callers::{Callers, IdentityError};
+use super::{
+    callers::{Callers, IdentityError},
+    endpoint_watch::WatchCounts,
+};
 use crate::http::agent_api::AgentApiState;
 
 /// Maximum number of services per program. Every response carries a separate certificate for each service.
@@ -26,7 +29,7 @@ const SERVICES_MAX: usize = 16;
 /// How long to wait for the servers to send the trust bundle after the agent starts.
 const BUNDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum interval between refreshes of an identity. Each refresh marks its certificates and token as still in use.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between attempts to renew an identity after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -123,11 +126,12 @@ pub(super) fn authorized_services(permissions: &TokenPermissions) -> Vec<Name> {
 pub(super) struct Identities {
     pub(super) api_state: Arc<AgentApiState>,
     pub(super) callers: Callers,
+    pub(super) endpoint_watches: Arc<WatchCounts>,
 }
 
 impl Identities {
     pub(super) fn new(api_state: Arc<AgentApiState>, callers: Callers) -> Self {
-        Self { api_state, callers }
+        Self { api_state, callers, endpoint_watches: Arc::default() }
     }
 
     /// Returns the trust bundle, waiting until a server has sent it since this agent started.

@@ -1,0 +1,52 @@
+//! The service with which proxies and gateways register themselves and find the addresses of other services.
+
+use std::sync::Arc;
+
+use carrack_authority::spiffe::Name;
+use carrack_proto::{
+    catalog::{Endpoints, Registration, RegistrationState, WatchEndpointsRequest, discovery_server},
+    convert::catalog::endpoints_to_wire,
+};
+use futures::TryStreamExt;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{endpoint_watch::watch_endpoints, identities::Identities, peer_caller, registration};
+use crate::rpcs::{RpcStream, rpcs};
+
+pub(super) struct Discovery(Arc<Identities>);
+
+impl discovery_server::Discovery for Discovery {
+    type RegisterStream = RpcStream<RegistrationState>;
+    type WatchEndpointsStream = RpcStream<Endpoints>;
+
+    rpcs! {
+        Discovery:
+        register(Streaming<Registration>) -> RpcStream<RegistrationState>;
+        watch_endpoints(WatchEndpointsRequest) -> RpcStream<Endpoints>;
+    }
+}
+
+impl Discovery {
+    pub(super) fn new(identities: Arc<Identities>) -> Self {
+        Self(identities)
+    }
+
+    async fn register(
+        &self,
+        request: Request<Streaming<Registration>>,
+    ) -> Result<Response<RpcStream<RegistrationState>>, Status> {
+        registration::register(self.0.clone(), request).await
+    }
+
+    async fn watch_endpoints(
+        &self,
+        request: Request<WatchEndpointsRequest>,
+    ) -> Result<Response<RpcStream<Endpoints>>, Status> {
+        let caller = peer_caller(&request)?;
+        let service = Name::parse_service("service", &request.into_inner().service);
+        let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
+
+        let lists = watch_endpoints(self.0.clone(), caller, service).await?;
+        Ok(Response::new(Box::pin(lists.map_ok(|endpoints| endpoints_to_wire(&endpoints)))))
+    }
+}
