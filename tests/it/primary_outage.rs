@@ -318,6 +318,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> a
         http_connections: None,
         http_names: Vec::new(),
         staleness_max: None,
+        advertise_address: None,
         leaf_key_kind: Default::default(),
         has_short_chains: false,
         servers: Vec::new(),

@@ -7,7 +7,9 @@
 //! 2. [`server_connection`] keeps one stream open to a server, and applies its updates to the [`state_cache`].
 //! 3. [`leaf_cache`] serves and renews the workloads' leaves, which [`remote_leaf_source`] has a server sign.
 //! 4. [`certificate_renewal`] renews the agent's own certificate.
+//! 5. [`catalog`] holds the service instances on this host, and reports them to the servers.
 
+pub mod catalog;
 pub mod certificate_renewal;
 pub mod crl_report;
 pub mod data_directory;

@@ -189,6 +189,7 @@ impl AgentArgs {
             leaf_key_kind,
             has_short_chains: config.has_short_chains,
             servers,
+            advertise_address: config.advertise_address,
             join,
         };
         Ok((loaded, options))

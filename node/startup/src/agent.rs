@@ -1,13 +1,14 @@
 //! Starts an agent from a data directory and an optional join token, and stops it.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use carrack_agent::{
+    catalog::{Registry, report_instances},
     certificate_renewal::{CertificateRenewalTask, initial_https_problem},
     crl_report::report_crl_subscribers,
     data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
@@ -123,6 +124,8 @@ pub struct AgentOptions {
     pub has_short_chains: bool,
     /// Server addresses, as `host:port`, to use in addition to the ones that the agent has discovered.
     pub servers: Vec<String>,
+    /// The node's address in the catalog. `None` means the local address of the connection to a server.
+    pub advertise_address: Option<IpAddr>,
     /// The token with which the agent joins on its first start.
     pub join: Option<AgentTokenText>,
 }
@@ -257,6 +260,7 @@ impl Agent {
             address: options.http,
             state_cache: state_cache.clone(),
             leaves: leaves.clone(),
+            registry: Registry::default(),
             metrics: metrics.clone(),
             entropy: ports.entropy.clone(),
             link: link.clone(),
@@ -284,6 +288,8 @@ impl Agent {
             let link = link.clone();
             let identity = identity.clone();
             let directory = directory.clone();
+            let registry = api_state.registry.clone();
+            let entropy = ports.entropy.clone();
             async move {
                 tokio::join!(
                     link.run(),
@@ -291,6 +297,7 @@ impl Agent {
                     certificate_renewal.run(),
                     report_crl_subscribers(&link, &state_cache),
                     report_loaded_trust(&state_cache, &leaves),
+                    report_instances(&registry, &link, &state_cache, &*entropy, options.advertise_address),
                     detect_suspension(&link, &state_cache),
                     watch_bundles(&state_cache, &leaves, &directory, &identity, contacts),
                     watch_revocations(&state_cache, &leaves),
@@ -421,6 +428,7 @@ impl Agent {
 
     /// Stops the agent, and waits a limited time for its tasks to finish.
     pub async fn stop(&self) {
+        self.api_state.registry.close();
         self.stop.send_replace(true);
 
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
@@ -428,6 +436,13 @@ impl Agent {
         if timeout(STOP_TIMEOUT, all_finished).await.is_err() {
             log::warn!("the agent's tasks did not stop in time");
         }
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        // The tasks stop in any order, so the reporter could otherwise observe the socket's streams closing.
+        self.api_state.registry.close();
     }
 }
 

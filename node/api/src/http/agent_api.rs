@@ -19,6 +19,7 @@ use axum::{
     routing::{any, get},
 };
 use carrack_agent::{
+    catalog::Registry,
     certificate_renewal::HttpsProblem,
     data_directory::AgentIdentity,
     leaf_cache::LeafCache,
@@ -64,6 +65,8 @@ pub struct AgentApiState {
     pub address: SocketAddr,
     pub state_cache: Arc<StateCache>,
     pub leaves: Arc<LeafCache>,
+    /// The service instances that are registered with this agent.
+    pub registry: Registry,
     pub metrics: Arc<Metrics>,
     pub entropy: Arc<dyn Entropy>,
     /// The connection to the servers, for requests that the agent cannot serve from memory.

@@ -2,12 +2,12 @@
 //! servers. A server address needs to be configured only if all servers moved while the agent was offline.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use carrack_authority::{key::KeyKind, spiffe::Name};
+use carrack_authority::{catalog::is_usable_address, key::KeyKind, spiffe::Name};
 
 pub use super::files::AgentFiles;
 use super::{
@@ -32,6 +32,8 @@ pub struct AgentConfig {
     pub data_dir: PathBuf,
     /// Server addresses to try in addition to those that the agent has learned.
     pub server_addresses: Vec<HostPort>,
+    /// The node's address in the catalog. `None` means the local address of the connection to a server.
+    pub advertise_address: Option<IpAddr>,
     /// Loopback address of the HTTP API for local workloads.
     pub http: SocketAddr,
     /// Loopback address of the same API over TLS, or `None` if it is disabled.
@@ -91,6 +93,11 @@ impl AgentConfig {
         let http = http(reader);
         let log = validate::log(reader);
         let server_addresses = validate::server_addresses(reader);
+        let advertise_address = reader.read(
+            "advertise.address",
+            "use an IP address of this host, such as 10.0.0.5",
+            parse_advertise_address,
+        );
         let http_connections = validate::http_connections(reader);
         let http_names = validate::http_names(reader);
         let staleness_max = validate::agent_staleness_max(reader);
@@ -113,6 +120,7 @@ impl AgentConfig {
             metrics: metrics?,
             data_dir: data_dir?,
             server_addresses: server_addresses?,
+            advertise_address,
             http: http?,
             https: https?,
             http_connections: http_connections?,
@@ -158,10 +166,19 @@ impl AgentConfig {
             values.push(("listen.socket", text(&OFF)));
         }
 
+        values.extend(self.advertise_address.map(|address| ("advertise.address", text(&address))));
         values.push(("log.format", text(&self.log.format)));
         values.push(("log.level", text(&self.log.level)));
         values
     }
+}
+
+fn parse_advertise_address(text: &str) -> Result<IpAddr, &'static str> {
+    let address = text.parse::<IpAddr>().map_err(|_| "expected an IP address without a port")?.to_canonical();
+    if !is_usable_address(address) {
+        return Err("proxies connect only to unicast addresses that are not link-local");
+    }
+    Ok(address)
 }
 
 fn parse_leaf_key_type(text: &str) -> Result<KeyKind, String> {
@@ -283,6 +300,17 @@ pub fn load_agent(layers: &Layers) -> Result<LoadedConfig<AgentConfig>, ConfigEr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advertise_address_is_a_unicast_ip_address() {
+        for text in ["10.0.0.5", "fd00::5"] {
+            assert_eq!(parse_advertise_address(text).unwrap().to_string(), text);
+        }
+
+        for bad in ["0.0.0.0", "::", "224.0.0.1", "10.0.0.5:80", "host.example"] {
+            parse_advertise_address(bad).unwrap_err();
+        }
+    }
 
     #[test]
     fn socket_address_is_a_path_or_a_unix_uri() {

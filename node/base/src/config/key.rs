@@ -172,6 +172,9 @@ keys! {
     "socket.allowed_cgroups", "socket-allowed-cgroup", CGROUPS, "":
         "Refuse the programs outside of pods that are not in or below this cgroup; / allows the host's own programs, \
          but no containers; may be repeated";
+    "advertise.address", "advertise-address", "IP", "":
+        "IP address at which other hosts reach the services that register without an address; default: the local \
+         address of the agent's connection to a server";
     "log.format", "log-format", "auto|pretty|json", "auto":
         "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info":
