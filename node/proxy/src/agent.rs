@@ -23,6 +23,7 @@ use carrack_base::{
         secret::{KeyFactory, SecretKey},
         server_keys::ServerCredential,
     },
+    local_sockets::LocalSockets,
     log,
     tls::{
         clock::TlsClock,
@@ -36,6 +37,7 @@ use carrack_proto::{
     socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
     workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
 };
+use sha2::{Digest, Sha256};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 
@@ -51,17 +53,43 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.
 const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// The agent's socket.
+#[derive(Clone)]
+pub(super) struct AgentSocket {
+    pub(super) path: PathBuf,
+    pub(super) sockets: Arc<dyn LocalSockets>,
+}
+
+impl AgentSocket {
+    /// Opens a new connection to the agent.
+    pub(super) async fn connect(&self) -> Result<Channel, Status> {
+        let Self { path, sockets } = self.clone();
+        let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
+        channel.map_err(|error| Status::unavailable(format_chain(&error)))
+    }
+}
+
+/// The identity in the proxy's own leaf.
+#[derive(Clone)]
+pub(super) struct ProxyIdentity {
+    pub(super) service: Name,
+    pub(super) datacenter: Name,
+    pub(super) trust_domain: TrustDomain,
+    /// The SHA-256 digest of the leaf. It differs between hosts, even for the same service.
+    pub(super) fingerprint: [u8; 32],
+}
+
 /// A proxy's client for the local agent.
 pub(super) struct AgentClient {
-    socket: PathBuf,
+    socket: AgentSocket,
     /// The service to represent, if the agent provides several identities.
     requested: Option<Name>,
     /// The namespace that the user specified, unless it is `default`.
     namespace: Option<Name>,
     ports: ProxyPorts,
     mesh: MeshTls,
-    /// The service that the proxy represents and its trust domain, once it has a leaf.
-    service: watch::Sender<Option<(Name, TrustDomain)>>,
+    /// The proxy's identity, once it has a leaf.
+    identity: watch::Sender<Option<ProxyIdentity>>,
     /// The expiry time of the proxy's leaf.
     not_after: watch::Sender<Option<Timestamp>>,
     /// The connection to the agent, while the agent is reachable.
@@ -80,15 +108,15 @@ impl AgentClient {
     pub(super) fn new(socket: PathBuf, requested: Option<Name>, namespace: Option<Name>, ports: ProxyPorts) -> Self {
         let clock = ports.wall_clock.clone();
         let mesh = MeshTls::new(TlsClock::new(move || clock.now()));
-        let service = watch::Sender::new(None);
+        let identity = watch::Sender::new(None);
         let channel = watch::Sender::new(None);
         Self {
-            socket,
+            socket: AgentSocket { path: socket, sockets: ports.sockets.clone() },
             requested,
             namespace,
             ports,
             mesh,
-            service,
+            identity,
             not_after: watch::Sender::new(None),
             channel,
             last_error: Mutex::default(),
@@ -99,15 +127,15 @@ impl AgentClient {
         &self.mesh
     }
 
-    /// Returns the service that this proxy represents, and its trust domain. Waits until the proxy has its leaf.
-    pub(super) async fn service(&self) -> (Name, TrustDomain) {
-        let mut service = self.service.subscribe();
+    /// Returns the proxy's identity. Waits until the proxy has its leaf.
+    pub(super) async fn identity(&self) -> ProxyIdentity {
+        let mut identity = self.identity.subscribe();
         loop {
-            if let Some(service) = service.borrow_and_update().clone() {
-                return service;
+            if let Some(identity) = identity.borrow_and_update().clone() {
+                return identity;
             }
             // This cannot fail, because `self` owns the sender.
-            drop(service.changed().await);
+            drop(identity.changed().await);
         }
     }
 
@@ -127,7 +155,7 @@ impl AgentClient {
 
             self.last_error().clone_from(&reason);
             if reason != last_logged {
-                let socket = self.socket.display();
+                let socket = self.socket.path.display();
                 log::warn!("cannot get a certificate from the agent at {socket}; retrying: {reason}");
                 last_logged = reason;
             }
@@ -140,18 +168,14 @@ impl AgentClient {
         self.last_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens a new connection to the agent.
-    pub(super) async fn connect(&self) -> Result<Channel, Status> {
-        let path = self.socket.clone();
-        let sockets = self.ports.sockets.clone();
-        let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
-        channel.map_err(|error| Status::unavailable(format_chain(&error)))
+    pub(super) fn socket(&self) -> &AgentSocket {
+        &self.socket
     }
 
     async fn watch_certificate_once(&self, last_logged: &mut String) -> Result<(), Status> {
         // Authorization must not depend on issuance: open connections must be deniable even while the agent cannot
         // provide a certificate.
-        let connected = self.connect().await;
+        let connected = self.socket.connect().await;
         self.channel.send_replace(connected.as_ref().ok().cloned());
 
         let channel = connected?;
@@ -212,6 +236,7 @@ impl AgentClient {
 
         let internal = |error: &dyn std::error::Error| Status::internal(format_chain(error));
         let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| internal(&error))?;
+        let datacenter = id.datacenter().cloned().ok_or_else(|| Status::internal(format!("{id} has no datacenter")))?;
         let chain = certificates(&svid.x509_svid)?;
         let leaf = chain.first().ok_or_else(|| Status::internal("the agent sent an empty certificate chain"))?;
         let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(|error| internal(&error))?.not_after;
@@ -220,8 +245,9 @@ impl AgentClient {
         self.mesh.set_identity(&credential, id.trust_domain.clone()).map_err(|error| internal(&error))?;
         self.not_after.send_replace(Some(not_after));
 
-        let identity = (service, id.trust_domain);
-        self.service.send_if_modified(|known| known.replace(identity.clone()) != Some(identity));
+        let fingerprint = Sha256::digest(leaf.as_bytes()).into();
+        let identity = ProxyIdentity { service, datacenter, trust_domain: id.trust_domain, fingerprint };
+        self.identity.send_replace(Some(identity));
         Ok(())
     }
 

@@ -2,17 +2,19 @@
 //! backoff. A slow attempt does not block the next address, as in Happy Eyeballs (RFC 8305). Addresses come in groups,
 //! one per datacenter. A later group is used only while the earlier ones are down.
 
+mod catalog;
+mod hosts;
+mod state;
+
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use carrack_authority::backoff::Backoff;
+use carrack_authority::spiffe::Name;
 use carrack_base::{
-    address::Address,
     log,
     network::relay::{BoxedRelayStream, RelayNetwork},
     tls::mesh::CertificateRejected,
@@ -23,7 +25,16 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use crate::REMOTES_MAX;
+pub(super) use self::catalog::ShuffleSeed;
+use self::{
+    catalog::{CatalogGroup, FIRST_LIST_TIMEOUT},
+    hosts::Host,
+    state::{State, Target, TriedTargets},
+};
+use crate::{
+    REMOTES_MAX,
+    discovery::{EndpointList, Subscription},
+};
 
 /// Timeout of one TCP connection attempt, and of one DNS lookup.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,11 +46,6 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 const ATTEMPT_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The next group is tried after this delay. With a short delay, a near datacenter would replace a healthy distant one.
 const FAILOVER_DELAY: Duration = Duration::from_secs(2);
-/// Initial time for which a failed address is skipped. It doubles with each failed retry.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(8);
-/// How long the result of a DNS lookup is reused. The system's resolver does not report TTLs.
-const LOOKUP_TTL: Duration = Duration::from_secs(1);
 /// Maximum number of handshakes with one address that presents rejected certificates, if it may be a gateway. A gateway
 /// cannot see a certificate, but sends each new ClientHello to the next instance.
 pub const GATEWAY_HANDSHAKES_MAX: usize = 8;
@@ -62,109 +68,6 @@ pub(super) enum Selection {
 #[error("{0}")]
 pub(super) struct Declined(pub(super) &'static str);
 
-/// An address in a group. One gateway can be up for one datacenter, and down for another.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Target {
-    group: usize,
-    address: SocketAddr,
-}
-
-/// A configured `host:port`.
-struct Host {
-    group: usize,
-    name: String,
-    /// The result of the last successful lookup.
-    addresses: Vec<SocketAddr>,
-    lookup: Lookup,
-    lookup_error: Option<String>,
-}
-
-#[derive(Clone, Copy)]
-enum Lookup {
-    NotNeeded,
-    DueAt(Instant),
-    RunningSince(Instant),
-}
-
-impl Host {
-    fn new(group: usize, name: &str) -> Self {
-        let address = Address::split(name);
-        let addresses = match address.port() {
-            // A hosts file may list only one of the two loopback addresses (RFC 6761 section 6.3).
-            Some(port) if address.host().trim_end_matches('.').eq_ignore_ascii_case("localhost") => {
-                vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]
-            }
-            _ => name.parse().into_iter().collect(),
-        };
-        let lookup = if addresses.is_empty() { Lookup::DueAt(Instant::now()) } else { Lookup::NotNeeded };
-        Self { group, name: name.into(), addresses, lookup, lookup_error: None }
-    }
-
-    fn targets(&self) -> impl Iterator<Item = Target> {
-        self.addresses.iter().map(|address| Target { group: self.group, address: *address })
-    }
-}
-
-#[derive(Clone, Copy, Default)]
-struct Health {
-    /// Sequence number of the last connection attempt to this address. Round-robin selection picks the lowest.
-    picked: u64,
-    /// Set while the address is down: the time of the next retry, and the current backoff.
-    down: Option<(Instant, Backoff)>,
-}
-
-impl Health {
-    fn start_backoff(&mut self) {
-        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-        self.down = Some((Instant::now() + backoff.next_delay(), backoff));
-    }
-}
-
-struct State {
-    hosts: Vec<Host>,
-    /// The health of each address. It only contains addresses that are in `hosts`.
-    health: BTreeMap<Target, Health>,
-    picks: u64,
-    /// The duration of the last successful attempt in each group.
-    latencies: Vec<Duration>,
-}
-
-impl State {
-    /// Returns the start time of the most recent DNS lookup that is still running.
-    fn lookup_running_since(&self) -> Option<Instant> {
-        let since = |host: &Host| if let Lookup::RunningSince(since) = host.lookup { Some(since) } else { None };
-        self.hosts.iter().filter_map(since).max()
-    }
-
-    /// Returns the first group that has a host whose first DNS lookup is still running.
-    fn unresolved_group(&self) -> Option<usize> {
-        let unresolved = self.hosts.iter().find(|host| host.addresses.is_empty() && host.lookup_error.is_none());
-        unresolved.map(|host| host.group)
-    }
-
-    /// Chooses an eligible address, and returns it with the delay until the next attempt. Addresses that are down come
-    /// last but can be chosen, so an upstream is never given up entirely.
-    fn pick(&mut self, selection: Selection, is_eligible: impl Fn(&Target) -> bool) -> Option<(Target, Duration)> {
-        let now = Instant::now();
-        let target = self.hosts.iter().flat_map(Host::targets).filter(is_eligible).min_by_key(|target| {
-            let health = self.health.get(target).copied().unwrap_or_default();
-            let is_skipped = health.down.is_some_and(|(retry_at, _)| now < retry_at);
-            (is_skipped, target.group, if selection == Selection::First { 0 } else { health.picked })
-        })?;
-
-        self.picks += 1;
-        let latency = if selection == Selection::Distant { self.latencies[target.group] } else { Duration::ZERO };
-        let health = self.health.entry(target).or_default();
-        health.picked = self.picks;
-
-        // This connection probes the address. Other connections keep skipping it unless the probe succeeds.
-        if let Some((_, mut backoff)) = health.down.filter(|(retry_at, _)| now >= *retry_at) {
-            health.down = Some((now + backoff.next_delay(), backoff));
-        }
-        Some((target, (2 * latency).clamp(ATTEMPT_DELAY, ATTEMPT_DELAY_MAX)))
-    }
-}
-
 /// The addresses of one destination.
 pub(super) struct Endpoints {
     network: Arc<dyn RelayNetwork>,
@@ -172,7 +75,7 @@ pub(super) struct Endpoints {
     /// The name of each group in messages. It can be empty.
     groups: Vec<String>,
     state: Mutex<State>,
-    /// Signals the end of each DNS lookup.
+    /// Signals the end of each DNS lookup, and each update from the catalog.
     resolved: watch::Sender<()>,
 }
 
@@ -182,11 +85,41 @@ impl Endpoints {
         let hosts = groups.iter().enumerate();
         let hosts =
             hosts.flat_map(|(group, (_, names))| names.iter().map(move |name| Host::new(group, name))).collect();
-        let latencies = vec![Duration::ZERO; groups.len()];
-        let state = Mutex::new(State { hosts, health: BTreeMap::new(), picks: 0, latencies });
+        let state = Mutex::new(State::new(hosts, groups.len()));
 
         let groups = groups.iter().map(|(name, _)| (*name).to_owned()).collect();
         Arc::new(Self { network, selection, groups, state, resolved: watch::Sender::new(()) })
+    }
+
+    /// Takes the addresses of a group, which has no configured ones, from the catalog. The returned future applies the
+    /// updates until it is dropped.
+    pub(super) fn watch_catalog(
+        self: &Arc<Self>,
+        group: usize,
+        subscription: Arc<Subscription>,
+        seed: ShuffleSeed,
+    ) -> impl Future<Output = ()> + use<> {
+        self.add_catalog_group(group, subscription.service().clone(), seed);
+        let endpoints = self.clone();
+
+        async move {
+            let mut lists = subscription.lists();
+            lists.mark_changed();
+
+            while lists.changed().await.is_ok() {
+                let list = lists.borrow_and_update().clone();
+                endpoints.update_catalog_group(group, list);
+            }
+        }
+    }
+
+    fn add_catalog_group(&self, group: usize, service: Name, seed: ShuffleSeed) {
+        self.lock().catalog_groups.insert(group, CatalogGroup::new(service, seed));
+    }
+
+    fn update_catalog_group(&self, group: usize, list: EndpointList) {
+        self.lock().catalog_groups.entry(group).and_modify(|instances| instances.update(list));
+        self.resolved.send_replace(());
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -202,17 +135,11 @@ impl Endpoints {
         F: Future<Output = io::Result<T>>,
     {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let first_list_deadline = Instant::now() + FIRST_LIST_TIMEOUT;
         let mut resolved = self.resolved.subscribe();
-        self.start_lookups();
+        self.refresh_lookups().await;
 
-        // Cached addresses can be arbitrarily old, so they are used only if DNS is slow or fails.
-        let running_since = self.lock().lookup_running_since();
-        if let Some(since) = running_since {
-            let finished = resolved.wait_for(|()| self.lock().lookup_running_since().is_none());
-            let _ = timeout_at(since + ATTEMPT_DELAY, finished).await;
-        }
-
-        let mut tried = Vec::<Target>::new();
+        let mut tried = TriedTargets::default();
         let mut running = Vec::<Target>::new();
         let mut failures = Vec::new();
         let mut attempts = FuturesUnordered::new();
@@ -223,21 +150,20 @@ impl Endpoints {
         loop {
             let now = Instant::now();
             let is_resolving = self.lock().lookup_running_since().is_some();
-            let current_group = tried.last().map(|target| target.group);
+            let awaits_list = now < first_list_deadline && self.lock().awaits_first_list();
+            let current_group = tried.last_group();
 
-            // Until `failover_at`, the other groups wait for a running attempt or lookup.
+            // Until `failover_at`, the other groups wait for a running attempt, a lookup or a first list.
             let allowed_groups = match current_group {
                 Some(group) => running.iter().any(|target| target.group == group).then_some(group..=group),
                 None => self.lock().unresolved_group().map(|group| 0..=group),
             };
             let allowed_groups = allowed_groups.filter(|_| now < failover_at);
-            let is_eligible = |target: &Target| {
-                !tried.contains(target) && allowed_groups.as_ref().is_none_or(|groups| groups.contains(&target.group))
-            };
+            let is_allowed = |group| allowed_groups.as_ref().is_none_or(|groups| groups.contains(&group));
 
             let is_due = now >= next_at && tried.len() < attempts_max;
-            if let Some((target, delay)) = is_due.then(|| self.lock().pick(self.selection, is_eligible)).flatten() {
-                tried.push(target);
+            if is_due && let Some((target, delay)) = self.lock().pick(self.selection, &tried, is_allowed) {
+                tried.insert(target);
                 running.push(target);
                 attempts.push(self.attempt(target, &handshake));
                 next_at = now + delay;
@@ -246,7 +172,7 @@ impl Endpoints {
                 }
             }
 
-            if attempts.is_empty() && !is_resolving {
+            if attempts.is_empty() && !is_resolving && !awaits_list {
                 return Err(self.error(failures));
             }
 
@@ -280,8 +206,22 @@ impl Endpoints {
                 }
                 () = sleep_until(next_at), if now < next_at => {}
                 () = sleep_until(failover_at), if now < failover_at && self.groups.len() > 1 => {}
+                () = sleep_until(first_list_deadline), if awaits_list => {}
                 Ok(()) = resolved.changed() => {}
             }
+        }
+    }
+
+    /// Starts the DNS lookups that are due, and waits briefly for their results.
+    async fn refresh_lookups(self: &Arc<Self>) {
+        let mut resolved = self.resolved.subscribe();
+        self.start_lookups();
+
+        // Cached addresses can be arbitrarily old, so they are used only if DNS is slow or fails.
+        let running_since = self.lock().lookup_running_since();
+        if let Some(since) = running_since {
+            let finished = resolved.wait_for(|()| self.lock().lookup_running_since().is_none());
+            let _ = timeout_at(since + ATTEMPT_DELAY, finished).await;
         }
     }
 
@@ -318,6 +258,10 @@ impl Endpoints {
         let lookup_error = |host: &Host| Some(format!("cannot resolve {}: {}", host.name, host.lookup_error.as_ref()?));
         failures.extend(self.lock().hosts.iter().filter_map(lookup_error));
 
+        // Several datacenters share the list of gateways, and therefore its error.
+        let catalog_error = |group: &CatalogGroup| Some(group.check_has_address().err()?.to_string());
+        failures.extend(self.lock().catalog_groups.values().filter_map(catalog_error).collect::<BTreeSet<_>>());
+
         if failures.len() > REPORTED_FAILURES_MAX {
             let more = failures.split_off(REPORTED_FAILURES_MAX).len();
             failures.push(format!("and {more} more"));
@@ -327,7 +271,7 @@ impl Endpoints {
 
     fn mark_down(&self, target: Target, reason: &str) {
         let mut state = self.lock();
-        let Some(health) = state.health.get_mut(&target).filter(|health| health.down.is_none()) else { return };
+        let Some(health) = state.health_mut(target).filter(|health| health.down.is_none()) else { return };
         health.start_backoff();
         drop(state);
 
@@ -340,7 +284,7 @@ impl Endpoints {
     /// A refused connection costs only one round trip, so a restarting instance is retried at the shortest interval.
     /// Behind a gateway, it may be the only instance whose certificate clients accept.
     fn reset_backoff(&self, target: Target) {
-        if let Some(health) = self.lock().health.get_mut(&target) {
+        if let Some(health) = self.lock().health_mut(target) {
             health.start_backoff();
         }
     }
@@ -348,54 +292,12 @@ impl Endpoints {
     fn mark_up(&self, target: Target, latency: Duration) {
         let mut state = self.lock();
         state.latencies[target.group] = latency;
-        let was_down = state.health.get_mut(&target).and_then(|health| health.down.take()).is_some();
+        let was_down = state.health_mut(target).and_then(|health| health.down.take()).is_some();
         drop(state);
 
         if was_down && self.selection != Selection::First {
             log::info!(address = %self.describe(target), "an upstream address is up again");
         }
-    }
-
-    /// Starts the DNS lookups that are due. Each runs in its own task, so that its result outlives the connection that
-    /// started it.
-    fn start_lookups(self: &Arc<Self>) {
-        let now = Instant::now();
-        for (index, host) in self.lock().hosts.iter_mut().enumerate() {
-            if matches!(host.lookup, Lookup::DueAt(due) if now >= due) {
-                host.lookup = Lookup::RunningSince(now);
-                let endpoints = self.clone();
-                let lookup = self.network.resolve(&host.name);
-                tokio::spawn(async move { endpoints.finish_lookup(index, within_timeout(lookup).await) });
-            }
-        }
-    }
-
-    fn finish_lookup(&self, index: usize, result: io::Result<Vec<SocketAddr>>) {
-        let mut state = self.lock();
-        let State { hosts, health, .. } = &mut *state;
-        let host = &mut hosts[index];
-        host.lookup = Lookup::DueAt(Instant::now() + LOOKUP_TTL);
-
-        let result = match result {
-            Ok(addresses) if addresses.is_empty() => Err(io::Error::other("no address")),
-            result => result,
-        };
-        match result {
-            Ok(mut addresses) => {
-                addresses.truncate(REMOTES_MAX);
-                host.addresses = addresses;
-                host.lookup_error = None;
-            }
-            Err(error) => {
-                if host.lookup_error.replace(error.to_string()).is_none() {
-                    log::warn!(host = host.name, %error, "a DNS lookup failed; any addresses from an earlier lookup stay in use");
-                }
-            }
-        }
-
-        health.retain(|target, _| hosts.iter().flat_map(Host::targets).any(|other| other == *target));
-        drop(state);
-        self.resolved.send_replace(());
     }
 }
 

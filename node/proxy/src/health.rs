@@ -1,4 +1,5 @@
 //! The proxy's health. One state decides both whether the inbound listener serves a client, and what `/readyz` returns.
+//! The registration in the catalog affects only `/readyz`.
 
 mod check;
 
@@ -6,10 +7,13 @@ use std::sync::Arc;
 
 use axum::{Router, http::StatusCode, routing::get};
 use carrack_authority::time::Timestamp;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 use self::check::{HealthCheck, Schedule};
-use crate::agent::SharedAgent;
+use crate::{
+    agent::{RETRY_DELAY, SharedAgent},
+    discovery::{Registrar, Unregistered},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -34,21 +38,32 @@ pub(super) enum Unavailable {
     Application,
 }
 
+/// The reason why `/readyz` fails.
+#[derive(Debug, thiserror::Error)]
+enum NotReady {
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+    #[error("the proxy is not registered in the catalog: {0}")]
+    Unregistered(Unregistered),
+}
+
 pub(super) struct Health {
     agent: SharedAgent,
     phase: watch::Sender<Phase>,
     /// The two checks run only for an inbound listener.
     has_inbound_listener: bool,
+    registrar: Option<Arc<Registrar>>,
     pub(super) authorization: HealthCheck,
     pub(super) application: HealthCheck,
 }
 
 impl Health {
-    pub(super) fn new(agent: SharedAgent, has_inbound_listener: bool) -> Self {
+    pub(super) fn new(agent: SharedAgent, has_inbound_listener: bool, registrar: Option<Arc<Registrar>>) -> Self {
         Self {
             agent,
             phase: watch::Sender::new(Phase::Starting),
             has_inbound_listener,
+            registrar,
             authorization: HealthCheck::new("the agent", Schedule::Always),
             // Some applications log a connection without a request as an error, or block its source.
             application: HealthCheck::new("the application", Schedule::WhileDown),
@@ -61,9 +76,7 @@ impl Health {
 
     /// Checks that the proxy can serve a client. Waits for the next probe of a dependency that is down.
     pub(super) async fn check_dependencies(&self) -> Result<(), Unavailable> {
-        if let Some(expiry) = self.agent.certificate_expired_at() {
-            return Err(Unavailable::CertificateExpired(expiry));
-        }
+        self.check_certificate()?;
         if !self.authorization.is_up().await {
             return Err(Unavailable::Agent);
         }
@@ -73,11 +86,29 @@ impl Health {
         Ok(())
     }
 
+    pub(super) fn check_certificate(&self) -> Result<(), Unavailable> {
+        self.agent.certificate_expired_at().map_or(Ok(()), |expiry| Err(Unavailable::CertificateExpired(expiry)))
+    }
+
+    /// Waits until a probe has shown that the agent can authorize clients.
+    pub(super) async fn wait_for_authorization(&self) {
+        while !self.authorization.is_confirmed_up().await {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
     fn check_started(&self) -> Result<(), Unavailable> {
         if *self.phase.borrow() == Phase::Starting { Err(Unavailable::Starting) } else { Ok(()) }
     }
 
-    async fn check_ready(&self) -> Result<(), Unavailable> {
+    async fn check_ready(&self) -> Result<(), NotReady> {
+        self.check_serving().await?;
+
+        let Some(registrar) = &self.registrar else { return Ok(()) };
+        registrar.check_registered().map_err(NotReady::Unregistered)
+    }
+
+    async fn check_serving(&self) -> Result<(), Unavailable> {
         self.check_started()?;
         if *self.phase.borrow() == Phase::Draining {
             return Err(Unavailable::Draining);
@@ -92,7 +123,7 @@ impl Health {
     /// Returns the router for `/livez`, `/startupz` and `/readyz`.
     pub(super) fn router(self: &Arc<Self>) -> Router {
         let health = self.clone();
-        let started = move || async move { respond(health.check_started()) };
+        let started = move || async move { respond(health.check_started().map_err(NotReady::from)) };
 
         let health = self.clone();
         let ready = move || async move { respond(health.check_ready().await) };
@@ -104,7 +135,7 @@ impl Health {
     }
 }
 
-fn respond(result: Result<(), Unavailable>) -> (StatusCode, String) {
+fn respond(result: Result<(), NotReady>) -> (StatusCode, String) {
     match result {
         Ok(()) => (StatusCode::OK, "ok\n".into()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),

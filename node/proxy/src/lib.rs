@@ -4,12 +4,14 @@
 //!
 //! Start at [`Proxy::start`]. `inbound` accepts mTLS connections for the local program, and `upstream` opens them on
 //! its behalf. Both select an address with `endpoints` and copy bytes with `relay`. `agent` and `trust` watch the agent
-//! for the proxy's leaf, the trust bundles and the revocations.
+//! for the proxy's leaf, the trust bundles and the revocations. `discovery` has the clients for the service catalog,
+//! and `registration` reports the health of the local program to it.
 //!
 //! The [`gateway`] uses the same relay to forward TLS connections by SNI, without terminating them.
 
 mod accept;
 mod agent;
+mod discovery;
 mod endpoints;
 pub mod gateway;
 mod health;
@@ -17,6 +19,7 @@ mod inbound;
 mod metered;
 mod metrics;
 mod options;
+mod registration;
 mod relay;
 mod trust;
 mod upstream;
@@ -24,28 +27,34 @@ mod upstream;
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
-use carrack_authority::spiffe::{Name, TrustDomain};
+use carrack_authority::spiffe::Name;
 use carrack_base::{
     local_sockets::{LocalSockets, UnixSockets},
+    log,
     network::relay::{RelayListener, RelayNetwork, RelayTcp},
     system::SystemClock,
 };
 use carrack_ports::WallClock;
 use futures::future::BoxFuture;
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{sync::watch, task::JoinSet, time::sleep};
 
 use self::{
     accept::ConnectionTracker,
-    agent::{AgentClient, SharedAgent},
+    agent::{AgentClient, ProxyIdentity, SharedAgent},
+    discovery::{Registrar, Subscriptions},
     health::{Health, Phase},
     inbound::Inbound,
     metrics::ProxyMetrics,
+    registration::SidecarRegistration,
     upstream::Outbound,
 };
 pub use self::{
     agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
     endpoints::GATEWAY_HANDSHAKES_MAX,
-    options::{ParseUpstreamError, REMOTES_MAX, RemoteGroup, SniRequired, Upstream, UpstreamError, UpstreamTarget},
+    options::{
+        ParseUpstreamError, REMOTES_MAX, RemoteGroup, Remotes, SniRequired, Upstream, UpstreamError, UpstreamTarget,
+    },
+    registration::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration},
 };
 
 /// Maximum number of connections per listener. Each takes two file descriptors and about 200 KiB.
@@ -61,6 +70,8 @@ pub struct ProxyOptions {
     pub namespace: Option<Name>,
     /// The listen address for other services, and the `host:port` of the local program.
     pub inbound: Option<(SocketAddr, String)>,
+    /// Registers the inbound listener in the catalog.
+    pub registration: Option<RegistrationOptions>,
     /// The services that local programs reach through the proxy.
     pub upstreams: Vec<Upstream>,
     /// The path of the agent's socket.
@@ -92,6 +103,8 @@ pub enum ProxyError {
     Listen { address: SocketAddr, source: io::Error },
     #[error(transparent)]
     Sni(#[from] SniRequired),
+    #[error(transparent)]
+    Registration(#[from] InvalidRegistration),
 }
 
 /// A sidecar proxy. Its futures are boxed, because an `async fn` is compiled, with everything that it starts, in each
@@ -103,6 +116,9 @@ pub struct Proxy {
     metrics: Arc<ProxyMetrics>,
     health: Arc<Health>,
     connections: ConnectionTracker,
+    registrar: Option<Arc<Registrar>>,
+    /// Stopping this task deregisters the proxy.
+    registration_task: JoinSet<()>,
     /// The tasks that stop when draining starts.
     inbound_tasks: JoinSet<()>,
     /// The tasks that run until draining has finished.
@@ -118,7 +134,8 @@ impl Proxy {
             options.namespace.clone(),
             ports,
         ));
-        let health = Arc::new(Health::new(agent.clone(), options.inbound.is_some()));
+        let registrar = options.registration.is_some().then(|| Arc::new(Registrar::new(agent.socket().clone())));
+        let health = Arc::new(Health::new(agent.clone(), options.inbound.is_some(), registrar.clone()));
 
         Self {
             options,
@@ -127,6 +144,8 @@ impl Proxy {
             metrics: Arc::default(),
             health,
             connections: ConnectionTracker::default(),
+            registrar,
+            registration_task: JoinSet::new(),
             inbound_tasks: JoinSet::new(),
             tasks: JoinSet::new(),
         }
@@ -142,32 +161,48 @@ impl Proxy {
     pub fn start(&mut self) -> BoxFuture<'_, Result<Name, ProxyError>> {
         Box::pin(async {
             // The listeners open last, so that clients never wait on a proxy that cannot serve them.
-            let (service, trust_domain) = self.wait_for_identity().await;
-            self.start_inbound(&service).await?;
-            self.start_upstreams(&trust_domain).await?;
+            let identity = self.wait_for_identity().await;
+            self.start_inbound(&identity.service).await?;
+            self.start_upstreams(&identity).await?;
+            self.start_registration(&identity.service)?;
 
             self.health.set_phase(Phase::Listening);
-            Ok(service)
+            Ok(identity.service)
         })
     }
 
     /// Closes the inbound listener, and waits up to `timeout` for all connections to close. The upstream listeners stay
     /// open meanwhile, because the application may need them to finish its requests. The process must then exit, which
     /// resets any remaining connections.
+    ///
+    /// A registered proxy first deregisters, and keeps accepting clients for a part of `timeout`.
     pub fn drain(mut self, timeout: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.health.set_phase(Phase::Draining);
+            let waited = self.deregister(timeout).await;
             self.inbound_tasks.shutdown().await;
 
-            self.connections.drain(timeout).await;
+            self.connections.drain(timeout.saturating_sub(waited)).await;
             self.tasks.shutdown().await;
         })
     }
 
-    async fn wait_for_identity(&mut self) -> (Name, TrustDomain) {
+    /// Deregisters the proxy, and waits for the change to reach its clients. Returns the duration of that wait.
+    async fn deregister(&mut self, drain_timeout: Duration) -> Duration {
+        let Some(registrar) = &self.registrar else { return Duration::ZERO };
+
+        log::info!("deregistering from the catalog before closing the listener");
+        self.registration_task.shutdown().await;
+
+        let delay = registrar.deregistration_delay(drain_timeout);
+        sleep(delay).await;
+        delay
+    }
+
+    async fn wait_for_identity(&mut self) -> ProxyIdentity {
         let agent = self.agent.clone();
         self.tasks.spawn(async move { agent.watch_certificate().await });
-        let identity = self.agent.service().await;
+        let identity = self.agent.identity().await;
 
         // Watch the trust bundles only after the certificate has arrived, so that a missing identity is logged only once.
         let agent = self.agent.clone();
@@ -197,13 +232,32 @@ impl Proxy {
         Ok(())
     }
 
-    async fn start_upstreams(&mut self, trust_domain: &TrustDomain) -> Result<(), ProxyError> {
+    async fn start_upstreams(&mut self, identity: &ProxyIdentity) -> Result<(), ProxyError> {
+        let mut subscriptions = Subscriptions::new(self.agent.socket().clone());
+
         for upstream in &self.options.upstreams {
             let outbound =
-                Outbound::new(self.agent.clone(), upstream, trust_domain, self.network.clone(), self.metrics.clone())?;
+                Outbound::new(self.agent.clone(), upstream, identity, self.network.clone(), self.metrics.clone())?;
+
+            for (index, group) in upstream.groups.iter().enumerate() {
+                if let Some(service) = upstream.catalog_service(group, &identity.datacenter) {
+                    let subscription = subscriptions.subscribe(&service);
+                    self.tasks.spawn(outbound.endpoints().watch_catalog(index, subscription, identity.fingerprint));
+                }
+            }
+
             let listener = listen(&*self.network, upstream.listen).await?;
             self.tasks.spawn(outbound.run(listener, self.connections.clone()));
         }
+        Ok(())
+    }
+
+    fn start_registration(&mut self, service: &Name) -> Result<(), ProxyError> {
+        let (Some(options), Some(registrar)) = (&self.options.registration, &self.registrar) else { return Ok(()) };
+        let settings = options.validate(self.options.inbound.as_ref())?;
+
+        let registration = SidecarRegistration::new(service, settings, self.network.clone(), self.health.clone());
+        self.registration_task.spawn(registration.run(registrar.clone()));
         Ok(())
     }
 }

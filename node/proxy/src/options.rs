@@ -2,7 +2,10 @@
 
 use std::{fmt, net::SocketAddr, str::FromStr};
 
-use carrack_authority::spiffe::{Name, SpiffeError, SpiffeUri, TrustDomain};
+use carrack_authority::{
+    catalog::GATEWAY_SERVICE,
+    spiffe::{Name, SpiffeError, SpiffeUri, TrustDomain},
+};
 use carrack_base::{
     address::Address,
     tls::server_name::{InvalidSniName, SniName},
@@ -12,8 +15,11 @@ use carrack_base::{
 pub const REMOTES_MAX: usize = 64;
 /// Maximum number of datacenters of one upstream.
 const DATACENTERS_MAX: usize = 8;
+/// The word that replaces a list of addresses. It has no port, so it is never a valid address.
+const CATALOG: &str = "catalog";
 const SYNTAX_HINT: &str = "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as \
-    db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443, or with datacenters db=127.0.0.1:5433@dc1/10.0.0.7:8443@dc2/gateway:8443";
+    db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443, or with datacenters db=127.0.0.1:5433@dc1/10.0.0.7:8443@dc2/gateway:8443; \
+    for registered instances, write db=127.0.0.1:5433 or db=127.0.0.1:5433@dc1,dc2/catalog";
 
 /// An invalid `--upstream` argument. The message ends with the expected syntax.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +45,10 @@ pub enum UpstreamError {
     MissingDatacenter,
     #[error("a datacenter can be combined only with a service name, not with a SPIFFE ID")]
     DatacenterWithId,
+    #[error("an upstream with a SPIFFE ID needs addresses, because the catalog lists services by name")]
+    CatalogWithId,
+    #[error("a list can have either `{CATALOG}` or addresses, but not both")]
+    CatalogWithAddresses,
     #[error("the datacenter {name} is listed twice")]
     DuplicateDatacenter { name: Name },
     #[error(transparent)]
@@ -104,12 +114,31 @@ pub struct Upstream {
 /// The addresses at which an upstream is reached in one datacenter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteGroup {
-    /// The datacenter in the upstream's SPIFFE ID. `None` accepts any.
+    /// The datacenter in the upstream's SPIFFE ID. `None` accepts any datacenter at listed addresses, and only the
+    /// proxy's own at addresses from the catalog.
     pub datacenter: Option<Name>,
-    /// The distinct `host:port` addresses of instances or gateways: at least one, and at most [`REMOTES_MAX`].
-    pub addresses: Vec<String>,
+    pub remotes: Remotes,
     /// The SNI that replaces the default.
     pub sni: Option<SniName>,
+}
+
+/// The source of a group's addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remotes {
+    /// The distinct `host:port` addresses of instances or gateways: at least one, and at most [`REMOTES_MAX`].
+    Listed(Vec<String>),
+    /// The registered instances in the proxy's own datacenter, or the registered local gateways for any other.
+    Catalog,
+}
+
+impl Remotes {
+    /// Returns the addresses that the argument lists.
+    pub fn listed(&self) -> &[String] {
+        match self {
+            Self::Listed(addresses) => addresses,
+            Self::Catalog => &[],
+        }
+    }
 }
 
 /// The default SNI of an upstream is invalid.
@@ -125,6 +154,21 @@ pub struct SniRequired {
 }
 
 impl Upstream {
+    pub fn uses_catalog(&self) -> bool {
+        self.groups.iter().any(|group| group.remotes == Remotes::Catalog)
+    }
+
+    /// Returns the service in the local catalog whose endpoints are a group's addresses.
+    pub fn catalog_service(&self, group: &RemoteGroup, local_datacenter: &Name) -> Option<Name> {
+        let (UpstreamTarget::Service(service), Remotes::Catalog) = (&self.target, &group.remotes) else { return None };
+
+        if group.is_local_catalog(local_datacenter) {
+            Some(service.clone())
+        } else {
+            Some(Name::parse("service", GATEWAY_SERVICE).expect("the gateways' service name is invalid"))
+        }
+    }
+
     /// Returns the SNI for a group. The default has Consul's format, and is used only with a datacenter.
     pub fn sni(&self, group: &RemoteGroup, trust_domain: &TrustDomain) -> Result<Option<SniName>, SniRequired> {
         self.sni_below(group, &format!("internal.{trust_domain}"))
@@ -150,8 +194,8 @@ impl Upstream {
     }
 
     fn parse(text: &str) -> Result<Self, UpstreamError> {
-        let parts = text.split_once('=').and_then(|(target, rest)| Some((target, rest.split_once('@')?)));
-        let (target, (listen, lists)) = parts.ok_or(UpstreamError::Incomplete)?;
+        let (target, addresses) = text.split_once('=').ok_or(UpstreamError::Incomplete)?;
+        let (listen, lists) = addresses.split_once('@').unwrap_or((addresses, CATALOG));
         let listen = listen.parse().map_err(|_| UpstreamError::InvalidListenAddress { listen: listen.into() })?;
         let groups = lists.split('@').map(RemoteGroup::parse).collect::<Result<Vec<_>, _>>()?.concat();
         let target = target.parse()?;
@@ -165,6 +209,9 @@ impl Upstream {
                 (Some(_), UpstreamTarget::Id(_)) => {
                     return Err(UpstreamError::DatacenterWithId);
                 }
+                (None, UpstreamTarget::Id(_)) if group.remotes == Remotes::Catalog => {
+                    return Err(UpstreamError::CatalogWithId);
+                }
                 (Some(name), _) if groups[..index].iter().any(|earlier| earlier.datacenter == group.datacenter) => {
                     return Err(UpstreamError::DuplicateDatacenter { name: name.clone() });
                 }
@@ -177,38 +224,53 @@ impl Upstream {
 }
 
 impl RemoteGroup {
-    /// Parses `[DATACENTER[,DATACENTER...]/]HOST:PORT[,HOST:PORT...][,sni=NAME]` into one group per datacenter.
+    /// Returns whether the group connects directly to the registered instances of the local datacenter.
+    pub fn is_local_catalog(&self, local_datacenter: &Name) -> bool {
+        self.remotes == Remotes::Catalog && self.datacenter.as_ref().is_none_or(|name| name == local_datacenter)
+    }
+
+    /// Parses `[DATACENTER[,DATACENTER...]/]REMOTES[,sni=NAME]` into one group per datacenter. `REMOTES` is
+    /// `HOST:PORT[,HOST:PORT...]` or `catalog`.
     fn parse(text: &str) -> Result<Vec<Self>, UpstreamError> {
         let (datacenters, list) = match text.split_once('/') {
             Some((datacenters, list)) if !datacenters.contains(':') => (Some(datacenters), list),
             _ => (None, text),
         };
 
-        let has_port = |address: &str| Address::split(address).is_host_with_port();
-        let mut group = Self { datacenter: None, addresses: Vec::new(), sni: None };
+        let is_remote = |text: &str| text == CATALOG || Address::split(text).is_host_with_port();
+        let mut addresses = Vec::<String>::new();
+        let mut has_catalog = false;
+        let mut sni = None;
+
         for item in list.split(',').map(str::trim) {
             if let Some(name) = item.strip_prefix("sni=") {
                 let name = name.parse().map_err(UpstreamError::Sni)?;
-                if group.sni.replace(name).is_some() || datacenters.is_some_and(|names| names.contains(',')) {
+                if sni.replace(name).is_some() || datacenters.is_some_and(|names| names.contains(',')) {
                     return Err(UpstreamError::AmbiguousSni);
                 }
+            } else if item == CATALOG {
+                has_catalog = true;
             } else if item.is_empty() {
                 return Err(UpstreamError::EmptyAddress);
-            } else if item.split_once('/').is_some_and(|(name, address)| !name.contains(':') && has_port(address)) {
+            } else if item.split_once('/').is_some_and(|(name, address)| !name.contains(':') && is_remote(address)) {
                 return Err(UpstreamError::CommaBeforeDatacenter { item: item.into() });
-            } else if !has_port(item) {
+            } else if !is_remote(item) {
                 return Err(UpstreamError::InvalidAddress { item: item.into() });
-            } else if !group.addresses.iter().any(|known| known == item) {
-                group.addresses.push(item.into());
+            } else if !addresses.iter().any(|known| known == item) {
+                addresses.push(item.into());
             }
-            if group.addresses.len() > REMOTES_MAX {
+            if addresses.len() > REMOTES_MAX {
                 return Err(UpstreamError::TooManyAddresses);
             }
         }
 
-        if group.addresses.is_empty() {
-            return Err(UpstreamError::NoAddresses { text: text.into() });
-        }
+        let remotes = match (has_catalog, addresses.is_empty()) {
+            (true, true) => Remotes::Catalog,
+            (true, false) => return Err(UpstreamError::CatalogWithAddresses),
+            (false, true) => return Err(UpstreamError::NoAddresses { text: text.into() }),
+            (false, false) => Remotes::Listed(addresses),
+        };
+        let group = Self { datacenter: None, remotes, sni };
 
         let Some(datacenters) = datacenters else { return Ok(vec![group]) };
         let in_datacenter = |name: &str| {
@@ -230,10 +292,17 @@ impl FromStr for Upstream {
 impl fmt::Display for Upstream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}={}", self.target, self.listen)?;
+        if let [RemoteGroup { datacenter: None, remotes: Remotes::Catalog, sni: None }] = self.groups[..] {
+            return Ok(());
+        }
+
         for group in &self.groups {
             f.write_str("@")?;
             group.datacenter.iter().try_for_each(|datacenter| write!(f, "{datacenter}/"))?;
-            f.write_str(&group.addresses.join(","))?;
+            match &group.remotes {
+                Remotes::Listed(addresses) => f.write_str(&addresses.join(","))?,
+                Remotes::Catalog => f.write_str(CATALOG)?,
+            }
             group.sni.iter().try_for_each(|sni| write!(f, ",sni={sni}"))?;
         }
         Ok(())
@@ -258,7 +327,27 @@ mod tests {
             assert_eq!(matches!(upstream.target, UpstreamTarget::Id(_)), text.starts_with("spiffe://"));
         }
 
-        assert_eq!("db=127.0.0.1:1@a:1, b:1,a:1".parse::<Upstream>().unwrap().groups[0].addresses, ["a:1", "b:1"]);
+        assert_eq!(
+            "db=127.0.0.1:1@a:1, b:1,a:1".parse::<Upstream>().unwrap().groups[0].remotes.listed(),
+            ["a:1", "b:1"]
+        );
+    }
+
+    #[test]
+    fn catalog_is_a_keyword_only_in_place_of_the_addresses() {
+        for (text, uses_catalog) in [
+            ("db=127.0.0.1:1", true),
+            ("db=127.0.0.1:1@dc1/catalog@dc2/gateway:1@dc3/catalog,sni=db.test", true),
+            ("db=127.0.0.1:1@catalog:1", false),
+            ("catalog=127.0.0.1:1@catalog/a:1,sni=catalog.test", false),
+        ] {
+            let upstream = text.parse::<Upstream>().unwrap();
+            assert_eq!(upstream.to_string(), text);
+            assert_eq!(upstream.uses_catalog(), uses_catalog, "{text}");
+        }
+
+        let upstream = "db=127.0.0.1:1@dc1,dc2/catalog".parse::<Upstream>().unwrap();
+        assert_eq!(upstream.to_string(), "db=127.0.0.1:1@dc1/catalog@dc2/catalog");
     }
 
     #[test]
@@ -266,7 +355,10 @@ mod tests {
         for bad in [
             "db",
             "db=5433@10.0.0.7:8443",
-            "db=127.0.0.1:5433",
+            "db=127.0.0.1:5433@",
+            "db=127.0.0.1:1@catalog,a:1",
+            "db=127.0.0.1:1@dc1/catalog,dc2/catalog",
+            "spiffe://partner.test/db=127.0.0.1:1",
             "db=127.0.0.1:5433@host",
             "db=127.0.0.1:5433@a,b:1",
             "db=127.0.0.1:5433@a:1,",
@@ -295,7 +387,7 @@ mod tests {
             let remotes: Vec<String> = (1..=count).map(|port| format!("a:{port}")).collect();
             format!("db=127.0.0.1:1@{}", remotes.join(",")).parse::<Upstream>()
         };
-        assert_eq!(with_addresses(REMOTES_MAX).unwrap().groups[0].addresses.len(), REMOTES_MAX);
+        assert_eq!(with_addresses(REMOTES_MAX).unwrap().groups[0].remotes.listed().len(), REMOTES_MAX);
         assert!(with_addresses(REMOTES_MAX + 1).unwrap_err().to_string().contains("at most"));
     }
 

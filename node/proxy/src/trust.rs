@@ -46,7 +46,7 @@ pub(super) async fn watch(agent: &AgentClient, has_trust: watch::Sender<bool>) {
 }
 
 async fn watch_once(agent: &AgentClient, apply: &mut (impl FnMut(TrustUpdate) + Send)) -> Result<(), Status> {
-    let channel = agent.connect().await?;
+    let channel = agent.socket().connect().await?;
     let mut client = ConnectionsClient::new(channel.clone()).max_decoding_message_size(UPDATE_BYTES_MAX);
     let mut updates = match client.watch_trust(WatchTrustRequest {}).await {
         Err(status) if status.code() == Code::Unimplemented => return watch_bundles(channel, apply).await,

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::spiffe::{Name, SpiffeId, TrustDomain};
+use carrack_authority::spiffe::{Name, SpiffeId};
 use carrack_base::{
     log,
     network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
@@ -14,9 +14,9 @@ use futures::TryFutureExt;
 use tokio::sync::Semaphore;
 
 use crate::{
-    CONNECTIONS_MAX, SniRequired, Upstream, UpstreamTarget,
+    CONNECTIONS_MAX, RemoteGroup, Remotes, SniRequired, Upstream, UpstreamTarget,
     accept::{ConnectionTracker, serve_connections},
-    agent::SharedAgent,
+    agent::{ProxyIdentity, SharedAgent},
     endpoints::{Endpoints, Selection},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
@@ -38,7 +38,7 @@ impl Outbound {
     pub(super) fn new(
         agent: SharedAgent,
         upstream: &Upstream,
-        trust_domain: &TrustDomain,
+        identity: &ProxyIdentity,
         network: Arc<dyn RelayNetwork>,
         metrics: Arc<ProxyMetrics>,
     ) -> Result<Arc<Self>, SniRequired> {
@@ -47,25 +47,27 @@ impl Outbound {
         let mut selection = Selection::RoundRobin;
 
         for group in &upstream.groups {
-            let expected = match (upstream.target.clone(), group.datacenter.clone()) {
-                (UpstreamTarget::Id(id), _) => ExpectedPeer::Id(id),
-                (UpstreamTarget::Service(service), None) => ExpectedPeer::Service(service),
-                (UpstreamTarget::Service(service), Some(datacenter)) => {
-                    ExpectedPeer::InDatacenter(SpiffeId::service(trust_domain.clone(), datacenter, service))
-                }
+            let expected = expected_peer(upstream, group, identity);
+            let sni = if group.is_local_catalog(&identity.datacenter) {
+                group.sni.clone()
+            } else {
+                upstream.sni(group, &identity.trust_domain)?
             };
-            let sni = upstream.sni(group, trust_domain)?;
             if sni.is_some() {
                 selection = Selection::Distant;
             }
 
             dialers.push((agent.mesh().dialer(expected, sni), group.datacenter.clone()));
-            groups.push((group.datacenter.as_ref().map_or("", Name::as_str), &group.addresses[..]));
+            groups.push((group.datacenter.as_ref().map_or("", Name::as_str), group.remotes.listed()));
         }
 
         let name = upstream.target.to_string();
         let endpoints = Endpoints::new(network, &groups, selection);
         Ok(Arc::new(Self { agent, name, dialers, endpoints, metrics }))
+    }
+
+    pub(super) fn endpoints(&self) -> &Arc<Endpoints> {
+        &self.endpoints
     }
 
     /// Serves local programs until the future is dropped.
@@ -117,6 +119,50 @@ impl Outbound {
             relayed = relay.run() => if let Err(error) = relayed {
                 log::debug!(service = name, %error, "a connection to an upstream service failed");
             }
+        }
+    }
+}
+
+/// Returns the identity that a group must present. It depends only on the arguments and on the proxy's own leaf, never
+/// on data from the catalog.
+fn expected_peer(upstream: &Upstream, group: &RemoteGroup, identity: &ProxyIdentity) -> ExpectedPeer {
+    let in_datacenter = |datacenter, service| {
+        ExpectedPeer::InDatacenter(SpiffeId::service(identity.trust_domain.clone(), datacenter, service))
+    };
+
+    match (upstream.target.clone(), group.datacenter.clone()) {
+        (UpstreamTarget::Id(id), _) => ExpectedPeer::Id(id),
+        (UpstreamTarget::Service(service), Some(datacenter)) => in_datacenter(datacenter, service),
+        (UpstreamTarget::Service(service), None) => match group.remotes {
+            Remotes::Listed(_) => ExpectedPeer::Service(service),
+            Remotes::Catalog => in_datacenter(identity.datacenter.clone(), service),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_catalog_upstream_accepts_one_datacenter_and_reaches_remote_ones_through_gateways() {
+        let identity = ProxyIdentity {
+            service: Name::parse("service", "api").unwrap(),
+            datacenter: Name::parse("datacenter", "dc1").unwrap(),
+            trust_domain: "x.test".parse().unwrap(),
+            fingerprint: [0; 32],
+        };
+
+        for (suffix, datacenter, watched) in
+            [("", "dc1", "web"), ("@dc1/catalog", "dc1", "web"), ("@dc2/catalog", "dc2", "mesh-gateway")]
+        {
+            let upstream: Upstream = format!("web=127.0.0.1:1{suffix}").parse().unwrap();
+            let group = &upstream.groups[0];
+            assert_eq!(upstream.catalog_service(group, &identity.datacenter).unwrap().as_str(), watched);
+
+            let expected: SpiffeId = format!("spiffe://x.test/ns/default/dc/{datacenter}/svc/web").parse().unwrap();
+            let peer = expected_peer(&upstream, group, &identity);
+            assert!(matches!(peer, ExpectedPeer::InDatacenter(id) if id == expected), "{upstream}");
         }
     }
 }

@@ -4,10 +4,15 @@ pub mod envoy;
 pub mod gateway;
 pub mod mesh_args;
 
-use std::{collections::BTreeMap, io::Write, net::SocketAddr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io::Write,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use carrack_authority::{duration, spiffe::Name};
-use carrack_proxy::{ProxyOptions, UpstreamTarget};
+use carrack_proxy::{CheckUrl, ProxyOptions, RegistrationOptions, Remotes, UpstreamTarget};
 use clap::Args;
 
 use self::mesh_args::MeshArgs;
@@ -23,6 +28,17 @@ pub struct ProxyArgs {
     /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
     pub mesh: MeshArgs,
+    /// Register the service in the catalog while the proxy runs, so that other proxies find it by name
+    #[arg(long)]
+    pub register: bool,
+    /// IP address to register; default: the address of --listen unless it is a wildcard, or else the agent's
+    /// advertise_address
+    #[arg(long, value_name = "IP", requires = "register")]
+    pub register_address: Option<IpAddr>,
+    /// Check the registered application with an HTTP GET of this URL, on the host of --to or a loopback address;
+    /// default: a TCP connection to --to
+    #[arg(long, value_name = "URL", requires = "register")]
+    pub check: Option<CheckUrl>,
     /// Address on which the proxy serves its own /metrics, /livez, /startupz and /readyz
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
@@ -69,10 +85,19 @@ impl ProxyArgs {
             }
         };
 
+        let registration =
+            self.register.then(|| RegistrationOptions { address: self.register_address, check: self.check.clone() });
+        if let Some(registration) = &registration
+            && let Err(error) = registration.validate(inbound.as_ref())
+        {
+            return Err(CliError::usage(error.to_string(), "see docs/reference/proxy.md"));
+        }
+
         Ok(ProxyOptions {
             service: self.service.as_ref().map(|service| service.resolve_in(selection)).transpose()?,
             namespace: selection.non_default().cloned(),
             inbound,
+            registration,
             upstreams: self.mesh.resolve_upstreams(selection)?,
             socket: self.mesh.socket(environment)?,
         })
@@ -98,7 +123,10 @@ fn announce_proxy(
         };
         let groups = upstream.groups.iter().map(|group| {
             let datacenter = group.datacenter.as_ref().map(|name| format!("in {name} ")).unwrap_or_default();
-            format!("{datacenter}at {}", group.addresses.join(", "))
+            match &group.remotes {
+                Remotes::Listed(addresses) => format!("{datacenter}at {}", addresses.join(", ")),
+                Remotes::Catalog => format!("{datacenter}from the catalog"),
+            }
         });
         writeln!(output, "{} => {target} {}", upstream.listen, groups.collect::<Vec<_>>().join(", then "))?;
     }

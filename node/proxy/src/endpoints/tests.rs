@@ -1,5 +1,14 @@
 //! Address selection on a mock network with a paused clock. An address is identified by its port.
 
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+};
+
+use carrack_authority::catalog::{
+    Endpoint,
+    EndpointHealth::{self, Critical, Passing, Unconfirmed, Warning},
+};
 use carrack_base::network::relay::RelayListener;
 use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt, pending, ready};
@@ -8,7 +17,11 @@ use tokio::{
     time::sleep,
 };
 
-use super::*;
+use super::{
+    hosts::LOOKUP_TTL,
+    state::{BACKOFF_MAX, BACKOFF_MIN},
+    *,
+};
 
 #[derive(Clone, Copy)]
 enum Fault {
@@ -217,4 +230,74 @@ async fn a_restarted_instance_is_used_again_after_the_shortest_backoff() {
 
     network.faults.lock().unwrap().clear();
     assert_eq!(reach(&endpoints).await.unwrap(), 1);
+}
+
+/// Returns a destination whose first group comes from the catalog, and whose second group is `fallback`.
+fn catalog_endpoints(fallback: &[String], seed: u8) -> (Arc<MockNetwork>, Arc<Endpoints>) {
+    let network = Arc::new(MockNetwork::default());
+    let endpoints = Endpoints::new(network.clone(), &[("", &[]), ("", fallback)], Selection::RoundRobin);
+    endpoints.add_catalog_group(0, Name::parse("service", "web").unwrap(), [seed; 32]);
+    (network, endpoints)
+}
+
+fn publish(endpoints: &Endpoints, instances: impl IntoIterator<Item = (u16, EndpointHealth)>) {
+    let list =
+        instances.into_iter().map(|(port, health)| Endpoint { address: (Ipv4Addr::LOCALHOST, port).into(), health });
+    endpoints.update_catalog_group(0, EndpointList { endpoints: Some(list.collect()), error: None });
+}
+
+#[tokio::test(start_paused = true)]
+async fn catalog_health_orders_instances_and_an_update_keeps_their_backoff() {
+    let (network, endpoints) = catalog_endpoints(&[], 0);
+    let instances = [(1, Critical), (2, Unconfirmed), (3, Warning)];
+    publish(&endpoints, instances);
+    assert_eq!(reach_often(&endpoints, 2).await, [3, 3]);
+
+    network.faults.lock().unwrap().insert(3, Fault::Refused);
+    assert_eq!(reach(&endpoints).await.unwrap(), 2);
+
+    network.faults.lock().unwrap().clear();
+    publish(&endpoints, instances);
+    assert_eq!(reach(&endpoints).await.unwrap(), 2);
+
+    publish(&endpoints, [(1, Critical)]);
+    assert!(reach(&endpoints).await.unwrap_err().to_string().contains("fails its health check"));
+    publish(&endpoints, []);
+    assert!(reach(&endpoints).await.unwrap_err().to_string().contains("no instance of web"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn catalog_connections_wait_for_the_first_list_for_a_limited_time() {
+    let (_, endpoints) = catalog_endpoints(&[], 0);
+    let started = Instant::now();
+    assert!(reach(&endpoints).await.unwrap_err().to_string().contains("has not sent"));
+    assert_eq!(started.elapsed(), FIRST_LIST_TIMEOUT);
+
+    let (_, endpoints) = catalog_endpoints(&["127.0.0.1:9".into()], 0);
+    let mut waiting = reach(&endpoints).boxed();
+    assert!((&mut waiting).now_or_never().is_none());
+    publish(&endpoints, [(1, Passing)]);
+    assert_eq!(waiting.await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn catalog_with_many_dead_instances_leaves_attempts_for_the_next_group() {
+    let (network, endpoints) = catalog_endpoints(&["127.0.0.1:9000".into()], 0);
+    publish(&endpoints, (1..=2_000).map(|port| (port, Passing)));
+    network.faults.lock().unwrap().extend((1..=2_000).map(|port| (port, Fault::Refused)));
+
+    assert_eq!(reach(&endpoints).await.unwrap(), 9000);
+    assert_eq!(network.attempts.lock().unwrap().len(), REMOTES_MAX + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn catalog_clients_use_every_instance_in_their_own_order() {
+    let order_for = async |seed| {
+        let (_, endpoints) = catalog_endpoints(&[], seed);
+        publish(&endpoints, (1..=10).map(|port| (port, Passing)));
+        reach_often(&endpoints, 10).await
+    };
+
+    assert_eq!(BTreeSet::from_iter(order_for(0).await).len(), 10);
+    assert_ne!(order_for(0).await, order_for(1).await);
 }

@@ -202,6 +202,7 @@ impl BootstrapArgs {
         let service = &self.service.resolve_in(selection)?;
         let mesh = &self.mesh;
         let upstreams = mesh.resolve_upstreams(selection)?;
+        upstreams.iter().try_for_each(upstreams::require_addresses)?;
 
         let mut listeners = Vec::new();
         let mut clusters = vec![agent(&mesh.socket(environment)?.display().to_string())];

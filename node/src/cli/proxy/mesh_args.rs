@@ -33,9 +33,10 @@ pub struct MeshArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = host_with_port)]
     pub to: Option<String>,
     /// Upstream service, by name or full SPIFFE ID. The local application connects to LISTEN, and the proxy balances
-    /// across REMOTE, which is HOST:PORT or a comma-separated list. `@DC/REMOTE` accepts only that datacenter and
-    /// sends SNI for gateways, several of them fail over in order, and `,sni=NAME` sets the SNI; can be repeated
-    #[arg(long = "upstream", value_name = "SERVICE=LISTEN@REMOTE")]
+    /// across REMOTE, which is HOST:PORT, a comma-separated list, or `catalog` (the default) for registered instances.
+    /// `@DC/REMOTE` accepts only that datacenter and sends SNI for gateways, several of them fail over in order, and
+    /// `,sni=NAME` sets the SNI; can be repeated
+    #[arg(long = "upstream", value_name = "SERVICE=LISTEN[@REMOTE]")]
     pub upstreams: Vec<UpstreamArg>,
     /// Path of the agent's Unix socket (its listen.socket setting); default: SPIFFE_ENDPOINT_SOCKET, or else
     /// /run/carrack/agent.sock
@@ -105,7 +106,7 @@ impl MeshArgs {
 
         for UpstreamArg { upstream, .. } in &self.upstreams {
             // Several datacenters can share one list of addresses.
-            let addresses: BTreeSet<_> = upstream.groups.iter().flat_map(|group| &group.addresses).collect();
+            let addresses: BTreeSet<_> = upstream.groups.iter().flat_map(|group| group.remotes.listed()).collect();
             for warning in addresses.into_iter().filter_map(|address| Address::split(address).warning()) {
                 output.warning(&format!("--upstream {}: {warning}", upstream.target));
             }

@@ -17,6 +17,15 @@ pub(super) fn needs_trust_domain(upstream: &Upstream) -> bool {
     upstream.groups.iter().any(|group| group.datacenter.is_some() && group.sni.is_none())
 }
 
+/// Refuses an upstream from the catalog, because the configuration has only static clusters.
+pub(super) fn require_addresses(upstream: &Upstream) -> Result<(), CliError> {
+    if upstream.uses_catalog() {
+        let message = format!("Envoy cannot get the addresses of the upstream {} from the catalog", upstream.target);
+        return Err(CliError::usage(message, "list them as in SERVICE=LISTEN@REMOTE, or use `carrack proxy`"));
+    }
+    Ok(())
+}
+
 /// Builds the listener and the clusters of one of the service's upstreams.
 pub(super) fn build(
     service: &Name,
@@ -27,7 +36,7 @@ pub(super) fn build(
     let name = upstream_name(upstream, all_upstreams);
     let mut clusters = Vec::new();
     for group in &upstream.groups {
-        let endpoints = Endpoints::for_upstream(&group.addresses);
+        let endpoints = Endpoints::for_upstream(group.remotes.listed());
         let mut cluster = match group.datacenter.as_ref().filter(|_| upstream.groups.len() > 1) {
             Some(datacenter) => endpoints.failover_member(&format!("{name}@{datacenter}")),
             None => endpoints.cluster(&name),
@@ -55,7 +64,7 @@ pub(super) fn build(
 
 /// Returns the number of attempts for one connection, or `None` if a retry would be useless.
 fn connect_attempts(upstream: &Upstream) -> Option<usize> {
-    let addresses: Vec<String> = upstream.groups.iter().flat_map(|group| group.addresses.clone()).collect();
+    let addresses: Vec<String> = upstream.groups.iter().flat_map(|group| group.remotes.listed().to_vec()).collect();
     let attempts = Endpoints::for_upstream(&addresses).connect_attempts();
 
     // With SNI, even a single address can be a gateway that leads to several instances.

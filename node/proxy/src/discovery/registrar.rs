@@ -1,0 +1,123 @@
+//! Keeps a proxy or a gateway registered. The registration lasts as long as its stream to the agent is open.
+
+use std::{convert::Infallible, time::Duration};
+
+use carrack_base::log;
+use carrack_proto::catalog::{Registration, RegistrationState, discovery_client::DiscoveryClient};
+use futures::{Stream, StreamExt, stream};
+use tokio::{
+    sync::{oneshot, watch},
+    time::sleep,
+};
+
+use super::DiscoveryError;
+use crate::agent::AgentSocket;
+
+/// Time for a deregistration to reach the clients. The agent's report and the servers' update each wait up to 1 s.
+const DEREGISTRATION_DELAY: Duration = Duration::from_secs(3);
+
+/// The reason why clients cannot find this instance in the catalog.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unregistered {
+    #[error("the servers have not stored the registration yet")]
+    Pending,
+    #[error(transparent)]
+    Failed(DiscoveryError),
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Whether an agent has ever accepted the stream, so that clients may know the address.
+    was_accepted: bool,
+    /// Whether the servers have stored the registration since the last refusal. An outage does not reset this.
+    is_stored: bool,
+    last_error: Option<DiscoveryError>,
+}
+
+/// The client for one registration.
+pub(crate) struct Registrar {
+    socket: AgentSocket,
+    progress: watch::Sender<Progress>,
+}
+
+impl Registrar {
+    pub(crate) fn new(socket: AgentSocket) -> Self {
+        Self { socket, progress: watch::Sender::default() }
+    }
+
+    /// Reports the latest of `registrations`, also to a restarted agent. Dropping the future deregisters the instance.
+    pub(crate) async fn run(&self, registrations: watch::Receiver<Registration>) {
+        loop {
+            let Err(error) = self.register_once(registrations.clone()).await;
+            let delay = error.retry_delay();
+
+            self.record_error(error);
+            sleep(delay).await;
+        }
+    }
+
+    pub(crate) fn check_registered(&self) -> Result<(), Unregistered> {
+        let progress = self.progress.borrow();
+        if progress.is_stored {
+            return Ok(());
+        }
+        Err(progress.last_error.clone().map_or(Unregistered::Pending, Unregistered::Failed))
+    }
+
+    /// Returns how long the listener stays open after deregistering. At least half of the drain timeout remains for the
+    /// last connections.
+    pub(crate) fn deregistration_delay(&self, drain_timeout: Duration) -> Duration {
+        if self.progress.borrow().was_accepted { DEREGISTRATION_DELAY.min(drain_timeout / 2) } else { Duration::ZERO }
+    }
+
+    async fn register_once(&self, registrations: watch::Receiver<Registration>) -> Result<Infallible, DiscoveryError> {
+        // The connection's task owns the request stream. Without the guard, the stream would outlive this future.
+        let (_guard, dropped) = oneshot::channel::<()>();
+        let requests = current_and_later(registrations).take_until(dropped);
+
+        let mut client = DiscoveryClient::new(self.socket.connect().await?);
+        let mut states = client.register(requests).await?.into_inner();
+        self.progress.send_modify(|progress| progress.was_accepted = true);
+
+        while let Some(RegistrationState { is_stored, error }) = states.message().await? {
+            match error {
+                Some(reason) => self.record_error(DiscoveryError::Refused(reason)),
+                None if is_stored => self.record_stored(),
+                None => {}
+            }
+        }
+        Err(DiscoveryError::Closed)
+    }
+
+    fn record_stored(&self) {
+        let previous = self.progress.send_replace(Progress { was_accepted: true, is_stored: true, last_error: None });
+        if !previous.is_stored || previous.last_error.is_some() {
+            log::info!("registered in the catalog");
+        }
+    }
+
+    fn record_error(&self, error: DiscoveryError) {
+        if self.progress.borrow().last_error.as_ref() != Some(&error) {
+            log::warn!(%error, "cannot register in the catalog; retrying");
+        }
+
+        self.progress.send_modify(|progress| {
+            progress.is_stored &= !error.is_refusal();
+            progress.last_error = Some(error);
+        });
+    }
+}
+
+fn current_and_later(mut registrations: watch::Receiver<Registration>) -> impl Stream<Item = Registration> {
+    registrations.mark_changed();
+
+    stream::unfold(registrations, |mut registrations| async move {
+        if registrations.changed().await.is_err() {
+            // A registration that can no longer change stays in effect.
+            std::future::pending::<()>().await;
+        }
+
+        let registration = registrations.borrow_and_update().clone();
+        Some((registration, registrations))
+    })
+}

@@ -1,0 +1,187 @@
+//! The discovery clients against an in-memory agent, with a paused clock.
+
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, Mutex},
+};
+
+use carrack_authority::{
+    catalog::{Endpoint, EndpointHealth},
+    spiffe::Name,
+};
+use carrack_base::{
+    cgroup::Inspection,
+    local_sockets::{LocalListener, LocalSockets},
+};
+use carrack_ports::BoxedStream;
+use carrack_proto::{
+    catalog::{
+        Endpoints, Registration, RegistrationState, WatchEndpointsRequest,
+        discovery_server::{Discovery, DiscoveryServer},
+    },
+    convert::catalog::endpoints_to_wire,
+};
+use futures::{
+    FutureExt, StreamExt,
+    channel::mpsc,
+    future::{BoxFuture, ready},
+    stream,
+};
+use tokio::{
+    io::{copy_bidirectional, duplex},
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tonic::{Request, Response, Streaming, transport::Server};
+
+use super::{subscriptions::SUBSCRIPTIONS_PER_CONNECTION_MAX, *};
+use crate::agent::AgentSocket;
+
+type Responder<T> = mpsc::Sender<Result<T, Status>>;
+type RegisterCall = (Streaming<Registration>, Responder<RegistrationState>);
+
+/// Collects the calls, so that a test can respond to them.
+#[derive(Clone, Default)]
+struct MockAgent {
+    watches: Arc<Mutex<Vec<Responder<Endpoints>>>>,
+    registrations: Arc<Mutex<Vec<RegisterCall>>>,
+    connections: Arc<Mutex<JoinSet<bool>>>,
+}
+
+impl MockAgent {
+    fn socket(&self) -> AgentSocket {
+        AgentSocket { path: "/mock".into(), sockets: Arc::new(self.clone()) }
+    }
+
+    fn restart(&self) {
+        self.connections.lock().unwrap().abort_all();
+    }
+}
+
+impl LocalSockets for MockAgent {
+    fn listen(&self, _: &Path, _: Inspection) -> io::Result<Box<dyn LocalListener>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn connect(&self, _: &Path) -> BoxFuture<'static, io::Result<BoxedStream>> {
+        let (client, mut from_client) = duplex(1 << 16);
+        let (server, mut to_server) = duplex(1 << 16);
+        let relay = async move { copy_bidirectional(&mut from_client, &mut to_server).await.is_ok() };
+        self.connections.lock().unwrap().spawn(relay);
+
+        let incoming = stream::iter([io::Result::Ok(server)]).chain(stream::pending());
+        tokio::spawn(Server::builder().serve_with_incoming(DiscoveryServer::new(self.clone()), incoming));
+        ready(Ok(Box::new(client) as BoxedStream)).boxed()
+    }
+}
+
+#[tonic::async_trait]
+impl Discovery for MockAgent {
+    type RegisterStream = mpsc::Receiver<Result<RegistrationState, Status>>;
+    type WatchEndpointsStream = mpsc::Receiver<Result<Endpoints, Status>>;
+
+    async fn register(
+        &self,
+        request: Request<Streaming<Registration>>,
+    ) -> Result<Response<Self::RegisterStream>, Status> {
+        let (responder, responses) = mpsc::channel(4);
+        self.registrations.lock().unwrap().push((request.into_inner(), responder));
+        Ok(Response::new(responses))
+    }
+
+    async fn watch_endpoints(
+        &self,
+        _: Request<WatchEndpointsRequest>,
+    ) -> Result<Response<Self::WatchEndpointsStream>, Status> {
+        let (responder, responses) = mpsc::channel(4);
+        self.watches.lock().unwrap().push(responder);
+        Ok(Response::new(responses))
+    }
+}
+
+async fn wait_until(condition: impl Fn() -> bool) {
+    let polling = async {
+        while !condition() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), polling).await.expect("the condition did not become true");
+}
+
+async fn next_call<T>(calls: &Mutex<Vec<T>>) -> T {
+    wait_until(|| !calls.lock().unwrap().is_empty()).await;
+    calls.lock().unwrap().remove(0)
+}
+
+fn service(number: usize) -> Name {
+    Name::parse("service", &format!("web{number}")).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_observed_deregistration_empties_a_list() {
+    let agent = MockAgent::default();
+    let subscription = Subscriptions::new(agent.socket()).subscribe(&service(0));
+    let has_list = |expected: &[Endpoint]| subscription.lists().borrow().endpoints.as_deref() == Some(expected);
+    let passing = Endpoint { address: ([127, 0, 0, 1], 1).into(), health: EndpointHealth::Passing };
+
+    let mut responder = next_call(&agent.watches).await;
+    responder.try_send(Ok(endpoints_to_wire(&[passing]))).unwrap();
+    wait_until(|| has_list(&[passing])).await;
+
+    agent.restart();
+    next_call(&agent.watches).await.try_send(Err(Status::permission_denied("denied"))).unwrap();
+    let mut responder = next_call(&agent.watches).await;
+    assert!(has_list(&[passing]));
+
+    responder.try_send(Ok(Endpoints::default())).unwrap();
+    wait_until(|| has_list(&[Endpoint { health: EndpointHealth::Unconfirmed, ..passing }])).await;
+
+    responder.try_send(Ok(endpoints_to_wire(&[passing]))).unwrap();
+    responder.try_send(Ok(Endpoints::default())).unwrap();
+    wait_until(|| has_list(&[])).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscriptions_are_shared_and_spread_over_connections() {
+    let agent = MockAgent::default();
+    let mut subscriptions = Subscriptions::new(agent.socket());
+
+    let open: Vec<_> =
+        (0..=SUBSCRIPTIONS_PER_CONNECTION_MAX).map(|number| subscriptions.subscribe(&service(number))).collect();
+    assert!(Arc::ptr_eq(&open[0], &subscriptions.subscribe(&service(0))));
+    wait_until(|| agent.watches.lock().unwrap().len() == open.len()).await;
+    assert_eq!(agent.connections.lock().unwrap().len(), 2);
+
+    drop(open);
+    wait_until(|| agent.watches.lock().unwrap().iter().all(Responder::is_closed)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_registration_survives_a_restart_reports_refusals_and_closes_on_drop() {
+    let agent = MockAgent::default();
+    let registrar = Arc::new(Registrar::new(agent.socket()));
+    let (sender, registrations) = watch::channel(Registration::default());
+    let running = registrar.clone();
+    let task = tokio::spawn(async move { running.run(registrations).await });
+
+    let (_requests, mut responder) = next_call(&agent.registrations).await;
+    assert_eq!(registrar.check_registered(), Err(Unregistered::Pending));
+    responder.try_send(Ok(RegistrationState { is_stored: true, error: None })).unwrap();
+    wait_until(|| registrar.check_registered().is_ok()).await;
+
+    sender.send_modify(|registration| registration.output = "latest".into());
+    agent.restart();
+    let (mut requests, mut responder) = next_call(&agent.registrations).await;
+    assert_eq!(requests.message().await.unwrap().unwrap().output, "latest");
+    assert_eq!(registrar.check_registered(), Ok(()));
+
+    responder.try_send(Err(Status::unimplemented(""))).unwrap();
+    let (requests, _responder) = next_call(&agent.registrations).await;
+    assert_eq!(registrar.check_registered(), Err(Unregistered::Failed(DiscoveryError::OlderAgent)));
+
+    task.abort();
+    let until_closed = requests.take_while(|request| ready(request.is_ok())).count();
+    timeout(Duration::from_secs(60), until_closed).await.expect("the stream stayed open");
+}

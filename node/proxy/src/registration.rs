@@ -1,0 +1,96 @@
+//! `--register`: registers the proxy and its application in the catalog, and reports the application's health.
+
+mod check;
+mod options;
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{catalog::CheckStatus, spiffe::Name};
+use carrack_base::{log, network::relay::RelayNetwork};
+use carrack_proto::catalog::Registration;
+use tokio::{sync::watch, time::sleep};
+
+use self::check::{ApplicationCheck, CheckResult};
+pub use self::options::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration};
+use crate::{discovery::Registrar, health::Health};
+
+/// Interval between the end of one check and the start of the next.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The task that checks the application and keeps the registration up to date.
+pub(super) struct SidecarRegistration {
+    /// The fields that never change.
+    template: Registration,
+    check: ApplicationCheck,
+    health: Arc<Health>,
+}
+
+impl SidecarRegistration {
+    pub(super) fn new(
+        service: &Name,
+        settings: ValidatedRegistration,
+        network: Arc<dyn RelayNetwork>,
+        health: Arc<Health>,
+    ) -> Self {
+        let check = ApplicationCheck::new(network, settings.application, settings.check);
+
+        let mut template = Registration {
+            service: service.to_string(),
+            address: settings.address.map(|address| address.to_string()),
+            port: settings.port.into(),
+            application_port: settings.application_port.into(),
+            ..Registration::default()
+        };
+        template.set_check(check.kind().into());
+
+        Self { template, check, health }
+    }
+
+    /// Registers once the proxy can authorize clients. Dropping the future deregisters the proxy.
+    pub(super) async fn run(self, registrar: Arc<Registrar>) {
+        self.health.wait_for_authorization().await;
+
+        let first_result = self.run_check().await;
+        log_result(&first_result);
+
+        let (sender, registrations) = watch::channel(self.registration_with(&first_result));
+        tokio::join!(registrar.run(registrations), self.report_changes(first_result, sender));
+    }
+
+    async fn report_changes(&self, mut reported: CheckResult, sender: watch::Sender<Registration>) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let result = self.run_check().await;
+
+            if result.status != reported.status {
+                log_result(&result);
+            }
+            if result != reported {
+                sender.send_replace(self.registration_with(&result));
+                reported = result;
+            }
+        }
+    }
+
+    /// The agent's health is not part of the result, because its outage must not remove the proxy from any list.
+    async fn run_check(&self) -> CheckResult {
+        match self.health.check_certificate() {
+            Ok(()) => self.check.run().await,
+            Err(reason) => CheckResult { status: CheckStatus::Critical, output: reason.to_string() },
+        }
+    }
+
+    fn registration_with(&self, result: &CheckResult) -> Registration {
+        let mut registration = Registration { output: result.output.clone(), ..self.template.clone() };
+        registration.set_status(result.status.into());
+        registration
+    }
+}
+
+fn log_result(CheckResult { status, output }: &CheckResult) {
+    match status {
+        CheckStatus::Passing => log::info!(output, "the health check passes"),
+        CheckStatus::Warning => log::warn!(output, "the health check reports a warning"),
+        CheckStatus::Critical => log::warn!(output, "the health check fails, so catalog upstreams skip this instance"),
+    }
+}
