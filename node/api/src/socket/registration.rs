@@ -6,7 +6,7 @@
 use std::{net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
 use async_stream::{stream, try_stream};
-use carrack_agent::catalog::{Lease, LeaseState, LocalInstance, RegisterError};
+use carrack_agent::catalog::{Lease, LeaseState, LocalInstance, RegisterError, ReportError};
 use carrack_authority::{
     catalog::{Check, CheckKind, Definition, GATEWAY_SERVICE, Instance, InstanceKind, ProxyTarget, SIDECAR_SUFFIX},
     spiffe::Name,
@@ -219,6 +219,8 @@ fn parse_port(field: &str, port: u32) -> Result<u16, Status> {
 fn state_to_wire(state: &LeaseState) -> Result<RegistrationState, Status> {
     let error = match state {
         LeaseState::Pending | LeaseState::Stored => None,
+        // An error makes the caller unready, which an outage of the servers must not do. The agent logs the cause.
+        LeaseState::Retrying(ReportError::Disconnected | ReportError::Failed(_)) => None,
         LeaseState::Retrying(error) => Some(error.to_string()),
         LeaseState::Superseded(key) => Some(format!(
             "a newer registration on this agent has replaced the instance {key}; if both programs keep running, give \
