@@ -12,6 +12,7 @@ pub mod certificates;
 pub mod cluster;
 
 pub mod ca;
+mod catalog;
 pub mod client;
 pub mod config;
 mod datacenter;
@@ -148,7 +149,7 @@ pub enum Command {
     /// Request, list and revoke leaf certificates
     #[command(subcommand)]
     Leaf(leaf::LeafCommand),
-    /// Manage the DNS names in services' certificates
+    /// List registered services, and manage the DNS names in their certificates
     #[command(subcommand)]
     Service(service::ServiceCommand),
     /// Let ACME clients, such as Caddy, Traefik and certbot, obtain certificates

@@ -4,6 +4,7 @@
 pub(crate) mod acl;
 pub mod agent_api;
 pub mod ca;
+mod catalog;
 mod dispatch;
 mod embedded_agent;
 pub mod error;

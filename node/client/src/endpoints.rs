@@ -3,10 +3,11 @@
 
 mod acl;
 mod ca;
+mod catalog;
 mod cluster;
 mod intention;
 
-pub use self::{acl::*, ca::*, cluster::*, intention::*};
+pub use self::{acl::*, ca::*, catalog::*, cluster::*, intention::*};
 use crate::{Parameter, ParameterType};
 
 const fn flag(name: &'static str, description: &'static str) -> Parameter {

@@ -11,6 +11,7 @@ pub mod acme;
 pub mod audit;
 pub mod backup;
 pub mod ca;
+pub mod catalog;
 mod client;
 pub mod cluster;
 mod endpoint;

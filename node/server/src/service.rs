@@ -6,6 +6,7 @@ pub mod acme;
 pub mod address_warnings;
 pub mod ca_config;
 pub mod ca_status;
+pub mod catalog;
 pub mod compromise;
 pub mod crl;
 mod error;

@@ -131,7 +131,12 @@ impl Client {
     /// Lists objects in the selected namespace. If the list is empty, checks that the namespace exists and fails if it
     /// does not.
     pub async fn list<T: DeserializeOwned>(&self, request: Request<Vec<T>>) -> Result<Response<Vec<T>>, CliError> {
-        let response = self.send(request).await?;
+        self.list_as(request).await
+    }
+
+    /// Like [`Self::list`], but decodes each object as `T`.
+    pub async fn list_as<T: DeserializeOwned, R>(&self, request: Request<R>) -> Result<Response<Vec<T>>, CliError> {
+        let response: Response<Vec<T>> = self.send_as(request).await?;
 
         let namespace = self.connection.namespace.as_deref().filter(|name| !matches!(*name, "*" | DEFAULT_NAMESPACE));
         if let Some(name) = namespace.filter(|_| response.is_empty()) {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::manual_tables::{expect_tables, prose};
 
 /// The tag and the heading of each section of the API reference, in order. Each section has a schema page.
-const SECTIONS: [(&str, &str); 12] = [
+const SECTIONS: [(&str, &str); 13] = [
     ("status", "Status"),
     ("servers", "Servers and agents"),
     ("datacenters", "Datacenters"),
@@ -22,6 +22,7 @@ const SECTIONS: [(&str, &str); 12] = [
     ("rotation", "Roots and rotation"),
     ("trust", "JWT-SVIDs and trust bundles"),
     ("intentions", "Intentions"),
+    ("catalog", "Service catalog"),
     ("access", "Access control"),
     ("logins", "Logins"),
     ("backups", "Backups and imports"),

@@ -30,7 +30,7 @@ use super::{
         acme_credentials, configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, parties,
         recovery_key, revoked_issuers, root_export, roots, rotation, sign, trust_bundles,
     },
-    embedded_agent, import,
+    catalog, embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
     login,
     login::{auth_methods, binding_rules},
@@ -477,6 +477,8 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .writes(Table::Policies)
             .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
         route(&DELETE_BUNDLE, OperatorWrite, trust_bundles::delete).audited("bundle.delete").writes(Table::Policies),
+        route(&LIST_SERVICES, AnyToken, catalog::list_services).scoped(),
+        route(&LIST_SERVICE_INSTANCES, AnyToken, catalog::list_instances).scoped(),
         route(&LIST_EDGES, OperatorRead, traffic::list).scoped().lists(traffic::ROWS),
         route(&READ_ISSUANCE_LOG, OperatorRead, issuance_log::read),
         route(&LIST_AUDIT_SERVERS, AuditRead, audit::servers).any_namespace(),

@@ -10,6 +10,7 @@ use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::cli::{
     access::namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
+    catalog::ListArgs,
     client::Client,
     cluster::token::duration_text,
     error::CliError,
@@ -19,6 +20,8 @@ use crate::cli::{
 /// The subcommands of `carrack service`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ServiceCommand {
+    /// List the registered services with their health, or the instances of one service
+    List(ListArgs),
     /// Show or change the DNS names, IP addresses, common name and lifetime of a service's certificates
     Names(NamesArgs),
 }
@@ -58,8 +61,16 @@ pub struct NamesArgs {
 
 impl ServiceCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let Self::Names(arguments) = self;
-        let service = match &arguments.service {
+        match self {
+            Self::List(arguments) => arguments.run(client, output).await,
+            Self::Names(arguments) => arguments.run(client, output).await,
+        }
+    }
+}
+
+impl NamesArgs {
+    async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let service = match &self.service {
             Some(service) => Some(service.resolve(client).await?),
             None => None,
         };
@@ -67,8 +78,8 @@ impl ServiceCommand {
         // A qualified service may be outside the selected namespace, and the server would filter it out.
         let client = &if service.is_some() { client.unscoped() } else { client.clone() };
         let entries = match &service {
-            Some(service) if arguments.does_more_than_remove() || !arguments.remove.is_empty() => {
-                vec![arguments.change(service, client, output).await?]
+            Some(service) if self.does_more_than_remove() || !self.remove.is_empty() => {
+                vec![self.change(service, client, output).await?]
             }
             _ => list(service.as_ref(), client).await?,
         };
@@ -78,9 +89,7 @@ impl ServiceCommand {
         }
         print_table(entries, ServiceNameFormat::for_user(client).await, output)
     }
-}
 
-impl NamesArgs {
     fn does_more_than_remove(&self) -> bool {
         let adds_names = !self.add.is_empty() || !self.addresses.is_empty();
         adds_names || self.common_name.is_some() || self.no_common_name || self.ttl.is_some() || self.no_ttl

@@ -18,6 +18,7 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("leaf list", &["--service web"]),
     ("leaf revoke", &["3f:a2:91:0c --reason 'key compromise' --watch"]),
     ("sign", &["--csr web.csr --ttl 24h"]),
+    ("service list", &["--dc dc2", "web --field MeshAddress"]),
     ("service names", &["web --dns web.internal --ip 10.0.0.7"]),
     ("acme credential create", &["web --out acme.env"]),
     ("jwt get", &["web --audience sts.amazonaws.com --out web.jwt"]),
@@ -39,7 +40,13 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("intention create", &["--allow api web", "--deny '*' db"]),
     ("intention check", &["api web --field Allowed"]),
     ("intention explain", &["api web --method GET --path /admin"]),
-    ("proxy", &["--service web --listen 0.0.0.0:8443 --to 127.0.0.1:8080"]),
+    (
+        "proxy",
+        &[
+            "--service web --listen 0.0.0.0:8443 --to 127.0.0.1:8080 --register",
+            "--service api --upstream web=127.0.0.1:9000",
+        ],
+    ),
     ("envoy bootstrap", &["web --listen 0.0.0.0:8443 --to 127.0.0.1:8080"]),
     ("snapshot save", &["dc1.backup"]),
     ("snapshot restore", &["dc1.backup --plan"]),

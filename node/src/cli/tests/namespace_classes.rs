@@ -114,6 +114,7 @@ const SHARED: &[&str] = &[
 const SCOPED: &[&str] = &[
     "leaf get: web --out DIR",
     "leaf list",
+    "service list",
     "service names",
     "acme credential create: web",
     "acme credential list",

@@ -104,7 +104,7 @@ impl NamespaceClass {
             | Command::ManPages { .. }
             | Command::Config(ConfigCommand::Validate { .. } | ConfigCommand::Show(_)) => Shared,
             Command::Leaf(LeafCommand::Get(_) | LeafCommand::List(_) | LeafCommand::Revoke(_))
-            | Command::Service(ServiceCommand::Names(_))
+            | Command::Service(ServiceCommand::List(_) | ServiceCommand::Names(_))
             | Command::Acme(AcmeCommand::Credential(
                 CredentialCommand::Create { .. } | CredentialCommand::List | CredentialCommand::Delete { .. },
             ))

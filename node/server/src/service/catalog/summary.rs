@@ -1,0 +1,142 @@
+//! Summarizes the catalog for `carrack service list`. The catalog stores a sidecar as a separate service, as Consul
+//! does. A summary combines it with the instance behind it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
+
+use carrack_authority::{
+    catalog::{Check, CheckKind, CheckStatus, EndpointHealth, InstanceKind},
+    spiffe::Name,
+};
+use carrack_client::catalog::{FailingCheck, InstanceSummary, ServiceSummary};
+
+use super::{CatalogReader, VisibleInstance, represented_service};
+
+/// Returns the services of one namespace, or of all of them, sorted by name.
+pub fn list_services(reader: &CatalogReader<'_>, namespace: Option<&Name>) -> Vec<ServiceSummary> {
+    let mut summaries = BTreeMap::new();
+
+    for workload in combine_with_sidecars(&reader.in_namespace(namespace)) {
+        let service = represented_service(workload.front.stored);
+        let empty = || ServiceSummary { service: service.to_string(), ..ServiceSummary::default() };
+        let summary = summaries.entry(service).or_insert_with(empty);
+
+        summary.instances += 1;
+        match workload.health() {
+            EndpointHealth::Passing => summary.passing += 1,
+            EndpointHealth::Warning => summary.warning += 1,
+            EndpointHealth::Unconfirmed => summary.unconfirmed += 1,
+            EndpointHealth::Critical => summary.critical += 1,
+        }
+    }
+
+    summaries.into_values().collect()
+}
+
+/// Returns the instances of a service, sorted by node and ID.
+pub fn list_instances<'a>(reader: &CatalogReader<'a>, service: &'a Name) -> Vec<InstanceSummary> {
+    let mut instances = reader.of_service(service);
+    instances.retain(is_outside_mesh);
+    instances.extend(reader.in_mesh(service));
+
+    let mut summaries: Vec<_> = combine_with_sidecars(&instances).iter().map(Workload::summary).collect();
+    summaries.sort_by(|one, other| (&one.node, &one.id).cmp(&(&other.node, &other.id)));
+    summaries
+}
+
+/// A single instance, or a sidecar with the instance behind it.
+struct Workload<'a> {
+    /// The instance that clients connect to.
+    front: VisibleInstance<'a>,
+    behind_sidecar: Option<VisibleInstance<'a>>,
+}
+
+/// The node, service and ID of an instance.
+type Location<'a> = (&'a Name, &'a Name, &'a str);
+
+fn combine_with_sidecars<'a>(instances: &[VisibleInstance<'a>]) -> Vec<Workload<'a>> {
+    let outside_mesh = instances.iter().copied().filter(is_outside_mesh);
+    let applications: BTreeMap<_, _> = outside_mesh.map(|instance| (location(&instance), instance)).collect();
+    let destinations: BTreeSet<_> = instances.iter().filter_map(sidecar_destination).collect();
+
+    let has_sidecar = |instance| is_outside_mesh(instance) && destinations.contains(&location(instance));
+    let combine = |front: &VisibleInstance<'a>| Workload {
+        front: *front,
+        behind_sidecar: sidecar_destination(front).and_then(|destination| applications.get(&destination).copied()),
+    };
+    instances.iter().filter(|instance| !has_sidecar(instance)).map(combine).collect()
+}
+
+fn is_outside_mesh(instance: &VisibleInstance<'_>) -> bool {
+    instance.stored.instance.definition.mesh_service().is_none()
+}
+
+fn location<'a>(instance: &VisibleInstance<'a>) -> Location<'a> {
+    let definition = &instance.stored.instance.definition;
+    (&instance.node.name, &definition.service, &definition.id)
+}
+
+fn sidecar_destination<'a>(instance: &VisibleInstance<'a>) -> Option<Location<'a>> {
+    let InstanceKind::Proxy(target) = &instance.stored.instance.definition.kind else { return None };
+    Some((&instance.node.name, &target.service, target.instance.as_deref()?))
+}
+
+impl Workload<'_> {
+    fn summary(&self) -> InstanceSummary {
+        let application = self.behind_sidecar.unwrap_or(self.front);
+        let health = match self.health() {
+            EndpointHealth::Passing => "passing",
+            EndpointHealth::Warning => "warning",
+            EndpointHealth::Unconfirmed => "unconfirmed",
+            EndpointHealth::Critical => "critical",
+        };
+
+        InstanceSummary {
+            id: application.stored.instance.definition.id.to_string(),
+            service: represented_service(self.front.stored).to_string(),
+            node: self.front.node.name.to_string(),
+            mesh_address: self.mesh_address().map(|address| address.to_string()),
+            health: health.into(),
+            failing_checks: self.failing_checks(),
+            disconnected_at: self.front.node.disconnected_at.map(|time| time.to_string()),
+        }
+    }
+
+    /// Returns the health by which proxies select the instance.
+    fn health(&self) -> EndpointHealth {
+        match self.front.stored.instance.status() {
+            CheckStatus::Critical => EndpointHealth::Critical,
+            _ if self.front.node.disconnected_at.is_some() => EndpointHealth::Unconfirmed,
+            CheckStatus::Warning => EndpointHealth::Warning,
+            CheckStatus::Passing => EndpointHealth::Passing,
+        }
+    }
+
+    fn mesh_address(&self) -> Option<SocketAddr> {
+        let definition = &self.front.stored.instance.definition;
+        definition.mesh_service()?;
+
+        let ip = definition.address.as_ref().map_or(Ok(self.front.node.address), |address| address.parse()).ok()?;
+        Some(SocketAddr::new(ip, definition.port))
+    }
+
+    fn failing_checks(&self) -> Vec<FailingCheck> {
+        let is_failing = |check: &&Check| check.status != CheckStatus::Passing;
+        let application_checks = self.behind_sidecar.iter().flat_map(|instance| &instance.stored.instance.checks);
+        let mut failing: Vec<_> = application_checks.filter(is_failing).collect();
+
+        // A sidecar's alias check only repeats the failures of its application.
+        let includes_alias = failing.is_empty();
+        let own_checks = self.front.stored.instance.checks.iter().filter(is_failing);
+        failing.extend(own_checks.filter(|check| includes_alias || check.kind != CheckKind::Alias));
+
+        let describe = |check: &Check| FailingCheck {
+            id: check.id.clone(),
+            name: check.name.clone(),
+            status: check.status.as_str().into(),
+        };
+        failing.into_iter().map(describe).collect()
+    }
+}

@@ -1,0 +1,96 @@
+//! `carrack service list`: shows the registered services, or the instances of one service.
+
+use carrack_authority::spiffe::Name;
+use carrack_client::{
+    Preserved, Response,
+    catalog::{InstanceSummary, ServiceSummary},
+    endpoints::{LIST_SERVICE_INSTANCES, LIST_SERVICES},
+    header,
+};
+use clap::Args;
+
+use crate::cli::{
+    access::namespace::scope::{ServiceArg, ServiceNameFormat},
+    client::Client,
+    error::CliError,
+    output::{Format, Output, or_dash},
+};
+
+/// The arguments of `carrack service list`.
+#[derive(Clone, Debug, Args)]
+pub struct ListArgs {
+    /// Show the instances of this service; default: count the instances of every service
+    #[arg(value_name = "SERVICE")]
+    pub service: Option<ServiceArg>,
+}
+
+impl ListArgs {
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        match &self.service {
+            Some(service) => print_instances(&service.resolve(client).await?, client, output).await,
+            None => print_services(client, output).await,
+        }
+    }
+}
+
+async fn print_services(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let services: Response<Vec<Preserved<ServiceSummary>>> = client.list_as(LIST_SERVICES.request()).await?;
+    explain_missing_rows(&services, output);
+
+    if output.format() == Format::Json {
+        return output.json(&services.value);
+    }
+
+    let name_format = ServiceNameFormat::for_user(client).await;
+    let rows = services.iter().map(|summary| {
+        [
+            name_format.format(&summary.service),
+            summary.instances.to_string(),
+            summary.passing.to_string(),
+            summary.warning.to_string(),
+            summary.critical.to_string(),
+            summary.unconfirmed.to_string(),
+        ]
+    });
+    output.table(["Service", "Instances", "Passing", "Warning", "Critical", "Unconfirmed"], rows)
+}
+
+async fn print_instances(service: &Name, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let client = client.in_namespace(service.namespace());
+    let request = LIST_SERVICE_INSTANCES.request().variable(service.local());
+    let instances: Response<Vec<Preserved<InstanceSummary>>> = client.list_as(request).await?;
+    explain_missing_rows(&instances, output);
+
+    if output.format() == Format::Json {
+        return output.json(&instances.value);
+    }
+
+    let rows = instances.iter().map(|instance| {
+        [
+            instance.id.clone(),
+            instance.node.clone(),
+            or_dash(instance.mesh_address.clone()),
+            instance.health.clone(),
+            or_dash(describe_failures(instance)),
+        ]
+    });
+    output.table(["ID", "Node", "Mesh address", "Health", "Failing checks"], rows)
+}
+
+fn describe_failures(instance: &InstanceSummary) -> Option<String> {
+    let checks = instance.failing_checks.iter().map(|check| check.name.clone());
+    let disconnection = instance.disconnected_at.iter().map(|time| format!("agent disconnected since {time}"));
+
+    let failures: Vec<_> = checks.chain(disconnection).collect();
+    (!failures.is_empty()).then(|| failures.join(", "))
+}
+
+fn explain_missing_rows<T>(rows: &Response<Vec<T>>, output: &mut Output<'_>) {
+    if rows.header(header::FILTERED).as_deref() == Some("true") {
+        output.note("some instances are omitted, because the token lacks node:read on their nodes");
+    } else if rows.is_empty() && output.format() != Format::Json {
+        output.note(
+            "no instance is registered, or the token lacks service:read; `carrack proxy --register` registers one",
+        );
+    }
+}
