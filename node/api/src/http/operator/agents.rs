@@ -3,7 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{
-    Command, State, WatchKey, agent::ProvenNode, id::Digest, levels::readers::Reader, redacted::Redacted, spiffe::Name,
+    Command, State, WatchKey,
+    agent::ProvenNode,
+    id::{Digest, Revision},
+    levels::readers::Reader,
+    redacted::Redacted,
+    spiffe::Name,
 };
 use carrack_client::cluster::{AgentEntry, JoinToken, JoinTokenRequest};
 use carrack_server::{
@@ -90,14 +95,17 @@ fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &
 pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
     let view = request.committed_view().await?;
     let node = request.name("node name")?;
-    let agent = view.state().cluster().agent(&node);
-    let agent = agent.ok_or_else(|| {
+
+    // An agent that has left can still have instances in the catalog.
+    let agent_revision = view.state().cluster().agent(&node).map(|agent| agent.modified);
+    let expected = agent_revision.or_else(|| view.state().catalog().node(&node).map(|_| Revision::default()));
+    let expected = expected.ok_or_else(|| {
         HttpError::NotFound(format!(
             "no agent is named `{}`; run `carrack agent list` to see the known agents",
             Redacted::new(node.as_str())
         ))
     })?;
 
-    request.propose(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
+    request.propose(Command::RemoveAgent { node: node.clone(), expected }).await?;
     request.respond_true()
 }
