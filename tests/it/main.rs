@@ -27,6 +27,7 @@ mod consul_api;
 mod crls;
 mod deployment;
 mod dev;
+mod discovery;
 mod disk_space;
 mod federation;
 mod foreign_sources;

@@ -11,6 +11,7 @@ pub mod binary;
 pub mod cluster;
 pub mod command;
 pub mod csr;
+pub mod discovery;
 pub mod file_program;
 pub mod foreign;
 pub mod gnutls;
