@@ -6,7 +6,13 @@ use std::{
     process::Child,
 };
 
-use carrack_tests::{command::Carrack, http::Http, ports::free_offset, wait};
+use carrack_tests::{
+    command::Carrack,
+    discovery::{Application, read_name},
+    http::Http,
+    ports::{free_address, free_offset},
+    wait,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -119,7 +125,36 @@ impl Drop for BackgroundCommand {
 
 fn expect_startup_summary(output: &str) {
     assert!(output.contains("Running 2 datacenters with 1 server and an agent each."), "{output}");
-    assert!(output.lines().count() < 22 && output.contains("The service api in dc2 has connected to web"), "{output}");
+    assert!(output.lines().count() < 28 && output.contains("The service api in dc2 has connected to web"), "{output}");
+}
+
+/// Runs the two suggested proxies on free ports, and connects through them.
+fn expect_suggested_proxies_to_connect(dev: &Dev<'_>) {
+    let application = Application::start("mine");
+    let inbound = free_address();
+    let outbound = free_address();
+
+    let start = |(number, line): (usize, &String)| {
+        let arguments = line.trim_end_matches('&').split_whitespace().skip(1).map(|argument| match argument {
+            "127.0.0.1:8443" => inbound.to_string(),
+            "localhost:8080" => application.address.to_string(),
+            "web=127.0.0.1:9000" => format!("web={outbound}"),
+            argument => argument.to_owned(),
+        });
+        let arguments = Vec::from_iter(arguments);
+        dev.start_in_background(&Vec::from_iter(arguments.iter().map(String::as_str)), &format!("proxy-{number}"))
+    };
+    let _proxies: Vec<_> = dev.lines("carrack proxy").iter().enumerate().map(start).collect();
+
+    let name = wait::until("a connection through the suggested proxies", || {
+        read_name(outbound).map_err(|error| format!("{error}\n{}\n{}", dev.read("proxy-0"), dev.read("proxy-1")))
+    });
+    assert_eq!(name, "mine");
+
+    wait::until("the demo's own instance to be deregistered", || {
+        let addresses = dev.carrack(&["service", "list", "web", "--field", "MeshAddress"]);
+        wait::holds(addresses.trim() == inbound.to_string(), || addresses)
+    });
 }
 
 #[test]
@@ -130,11 +165,14 @@ fn the_suggested_commands_work_and_a_restart_keeps_changes() {
     expect_startup_summary(&dev.output());
 
     // Skip the suggested `ca rotate`, which has its own test. The shell's `PATH` does not include the carrack binary.
-    let lines = dev.lines("").into_iter().filter(|line| !line.contains(" ca rotate ") && !line.starts_with("Ctrl-C"));
+    let commands = [dev.lines("source "), dev.lines("carrack ")].concat();
+    let lines = commands.into_iter().filter(|line| !line.contains(" ca rotate ") && !line.ends_with('&'));
     let script = Vec::from_iter(lines).join("\n");
     let shell = |script: &str| Carrack::of(Path::new("bash"), ["-e", "-c", script]).run().expect_output();
     let printed = shell(&script);
     assert!(printed.contains("Trust domain") && printed.contains("api => web: allowed"), "{printed}");
+
+    expect_suggested_proxies_to_connect(&dev);
 
     let source = &dev.lines("source ")[0];
     wait::until("`carrack edges` to list the connection from api to web", || {

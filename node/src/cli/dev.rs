@@ -1,9 +1,11 @@
 //! `carrack dev`: runs several datacenters, each with servers and an agent, in one process.
 //!
 //! The datacenters are bootstrapped and joined in the same way as in production. A demo then connects a service in one
-//! datacenter to a service in another over mTLS, with the agents authorizing the connection.
+//! datacenter to a service in another over mTLS, with the agents authorizing the connection. It also registers that
+//! service in the catalog, and connects to it by name.
 
 mod closing;
+mod discovery;
 mod formation;
 mod layout;
 mod live;
@@ -95,6 +97,8 @@ pub enum DevError {
     /// The mTLS handshake between the sample services failed.
     #[error("the mTLS handshake between the services {CALLER} and {SERVICE} failed")]
     Handshake(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("the service {CALLER} could not connect to {SERVICE} through the sample proxies")]
+    Discovery(#[source] std::io::Error),
     /// The datacenter did not become ready in time.
     #[error("datacenter {name} was not ready within {} s: {state}", STARTUP_TIMEOUT.as_secs())]
     NotReady {
@@ -185,6 +189,7 @@ impl Dev {
 
         if is_first_start {
             self.run_demo(&datacenters, &token, progress).await?;
+            self.run_discovery_demo(&datacenters[0], &token, progress).await?;
             self.finish_first_start()?;
         }
         Ok((datacenters, token))

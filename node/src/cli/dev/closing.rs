@@ -58,6 +58,12 @@ In a second terminal:
   carrack intention explain {CALLER} {SERVICE}    # why {CALLER} may connect
   carrack ca rotate --watch            # replace the root while they keep connecting
 
+To register your program on port 8080 as {SERVICE}, and reach it by name on port 9000:
+
+  carrack proxy --service {SERVICE} --listen 127.0.0.1:8443 --to localhost:8080 --register &
+  carrack proxy --service {CALLER} --upstream {SERVICE}=127.0.0.1:9000 &
+  carrack service list {SERVICE}             # its instances and their health
+
 Ctrl-C stops it.
 ",
             counted(datacenters.into(), "datacenter"),

@@ -1,7 +1,7 @@
 //! Starts a development datacenter in the same way as an operator would. The first server bootstraps it, and the other
 //! servers and the agent join with one-time tokens.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_agent::data_directory::AGENT_FILE;
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
@@ -40,6 +40,14 @@ pub(super) struct Datacenter {
     pub(super) position: u8,
     pub(super) servers: Vec<Server>,
     pub(super) agent: Agent,
+}
+
+/// The node name, files and address of an agent.
+pub(super) struct AgentLayout {
+    pub(super) node: &'static str,
+    pub(super) data_dir: PathBuf,
+    pub(super) http: SocketAddr,
+    pub(super) socket: PathBuf,
 }
 
 impl Dev {
@@ -107,32 +115,38 @@ impl Dev {
             wait_briefly(&format!("datacenter {name}"), || servers.iter().all(is_settled), progress).await;
         }
 
-        let agent = self.agent(&name, position, &servers[0], progress).await?;
+        let layout = AgentLayout {
+            node: HOST,
+            data_dir: self.directory.join(name.as_str()).join("agent"),
+            http: self.agent_listen_address(position),
+            socket: self.socket(name.as_str())?,
+        };
+        let agent = self.start_agent(layout, &name, position, &servers[0], progress).await?;
         Ok(Datacenter { name, position, servers, agent })
     }
 
-    /// Starts the datacenter's agent and waits until it is ready to serve.
-    async fn agent(
+    /// Starts an agent and waits until it is ready to serve.
+    pub(super) async fn start_agent(
         &self,
+        layout: AgentLayout,
         datacenter: &Name,
         position: u8,
         server: &Server,
         progress: &mut dyn Progress,
     ) -> Result<Agent, DevError> {
-        let data_dir = self.directory.join(datacenter.as_str()).join("agent");
+        let AgentLayout { node, data_dir, http, socket } = layout;
         let is_new = !data_dir.join(AGENT_FILE).exists();
-        progress.begin(&format!("the agent of {datacenter}: {}", if is_new { "joining" } else { "starting" }));
+        progress.begin(&format!("agent {datacenter}/{node}: {}", if is_new { "joining" } else { "starting" }));
 
         let servers = if is_new { Vec::new() } else { self.grpc_addresses(position) };
         let join = if is_new {
-            let host = Name::parse("node name", HOST).expect("the built-in node name is valid");
+            let host = Name::parse("node name", node).expect("the built-in node name is valid");
             let created = create_agent_token(server.context(), host, None, STARTUP_TIMEOUT, None).await;
             Some(created.map_err(|source| DevError::AgentToken { name: datacenter.clone(), source })?.0)
         } else {
             None
         };
 
-        let http = self.agent_listen_address(position);
         let options = AgentOptions {
             data_dir,
             http,
@@ -143,6 +157,7 @@ impl Dev {
             leaf_key_kind: Default::default(),
             has_short_chains: false,
             servers: servers.iter().map(HostPort::to_string).collect(),
+            advertise_address: None,
             join,
         };
         let started =
@@ -150,7 +165,7 @@ impl Dev {
         let agent = started.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
 
         let auth_method = Name::parse("auth method", UNIX).expect("the built-in auth method name is valid");
-        let socket = SocketSettings::new(self.socket(datacenter.as_str())?, auth_method);
+        let socket = SocketSettings::new(socket, auth_method);
         let served = agent.serve_socket(socket, &AgentPorts::for_host());
         served.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         agent.report_traffic();

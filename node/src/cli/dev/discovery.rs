@@ -1,0 +1,202 @@
+//! The second part of the demo, in the first datacenter. One proxy registers the sample service, and another connects
+//! to it by name. Both then stop, so that the user's own instance receives every connection.
+
+use std::{
+    fs, io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::Path,
+};
+
+use carrack_authority::{catalog::EndpointHealth, spiffe::Name};
+use carrack_client::{acl::BindingRuleRequest, endpoints::CREATE_BINDING_RULE};
+use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
+use carrack_server::service::login::unix::UNIX;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+use super::{
+    CALLER, DevError, Progress, SERVICE, STARTUP_TIMEOUT,
+    formation::{AgentLayout, Datacenter, POLL_INTERVAL, wait_until},
+    layout::Dev,
+};
+use crate::cli::error::CliError;
+
+/// The node name of the demo's own agent. When it leaves, the servers delete the proxies' token and release their
+/// certificates, which later rotations would otherwise report as not renewed.
+const DEMO_NODE: &str = "demo";
+const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+/// The sample application sends this to each client.
+const GREETING: &[u8] = b"hello\n";
+
+impl Dev {
+    pub(super) async fn run_discovery_demo(
+        &self,
+        datacenter: &Datacenter,
+        token: &str,
+        progress: &mut dyn Progress,
+    ) -> Result<(), DevError> {
+        self.grant_identities_to_proxies(datacenter, token).await?;
+
+        let name = &datacenter.name;
+        let data_dir = self.directory.join(name.as_str()).join(DEMO_NODE);
+        let socket = self.socket(name.as_str())?.with_extension(DEMO_NODE);
+        let layout =
+            AgentLayout { node: DEMO_NODE, data_dir: data_dir.clone(), http: ANY_PORT, socket: socket.clone() };
+        let agent = self.start_agent(layout, name, datacenter.position, &datacenter.servers[0], progress).await?;
+
+        progress.begin(&format!("registering {SERVICE} in {name}, and connecting {CALLER} to it by name"));
+        let (listener, application) = listen_on_free_port().await?;
+        tokio::select! {
+            error = greet_clients(listener) => return Err(DevError::Discovery(error)),
+            result = connect_by_name(datacenter, &socket, application) => result?,
+        }
+
+        wait_for_deregistration(datacenter).await?;
+        agent.stop().await;
+        agent.leave().await;
+        fs::remove_dir_all(&data_dir).map_err(|source| DevError::File { path: data_dir, source })
+    }
+
+    /// Lets the user's `carrack proxy` act as either sample service. The rules exclude other programs, because most
+    /// Workload API clients cannot choose between two identities.
+    async fn grant_identities_to_proxies(&self, datacenter: &Datacenter, token: &str) -> Result<(), DevError> {
+        let program = std::env::current_exe().map_err(DevError::Discovery)?;
+        let selector = proxy_selector(rustix::process::geteuid().as_raw(), &program.to_string_lossy());
+        let client = self.client(datacenter.position, Some(token))?;
+
+        for service in [SERVICE, CALLER] {
+            let rule = BindingRuleRequest {
+                auth_method: Some(UNIX.into()),
+                bind_type: "service".into(),
+                bind_name: Some(service.into()),
+                description: "created by `carrack dev` for `carrack proxy`".into(),
+                selector: selector.clone(),
+                ..BindingRuleRequest::default()
+            };
+            client.send(CREATE_BINDING_RULE.with_body(&rule)).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn connect_by_name(datacenter: &Datacenter, socket: &Path, application: SocketAddr) -> Result<(), DevError> {
+    let (_, inbound) = listen_on_free_port().await?;
+    let mut options = proxy_options(socket, SERVICE);
+    options.inbound = Some((inbound, application.to_string()));
+    options.registration = Some(RegistrationOptions::default());
+    let _service_proxy = start_proxy(datacenter, options).await?;
+    wait_for_registration(datacenter).await?;
+
+    let (_, outbound) = listen_on_free_port().await?;
+    let mut options = proxy_options(socket, CALLER);
+    options.upstreams.push(format!("{SERVICE}={outbound}").parse().expect("the sample upstream is valid"));
+    let _caller_proxy = start_proxy(datacenter, options).await?;
+
+    wait_for_greeting(outbound).await.map_err(DevError::Discovery)
+}
+
+fn proxy_options(socket: &Path, service: &str) -> ProxyOptions {
+    ProxyOptions {
+        service: Some(sample_name(service)),
+        namespace: None,
+        inbound: None,
+        registration: None,
+        upstreams: Vec::new(),
+        socket: socket.to_owned(),
+    }
+}
+
+/// Returns a selector for the processes of `program` that `uid` runs. A proxy blocks debuggers, so its path is empty
+/// unless the agent runs as root.
+fn proxy_selector(uid: u32, program: &str) -> String {
+    let quoted_program = serde_json::Value::from(program);
+    format!(r#"unix.uid == {uid} and (unix.path == "" or unix.path == {quoted_program})"#)
+}
+
+fn sample_name(service: &str) -> Name {
+    Name::parse("service", service).expect("the sample service names are valid")
+}
+
+async fn listen_on_free_port() -> Result<(TcpListener, SocketAddr), DevError> {
+    let listener = TcpListener::bind(ANY_PORT).await.map_err(DevError::Discovery)?;
+    let address = listener.local_addr().map_err(DevError::Discovery)?;
+    Ok((listener, address))
+}
+
+/// Starts a proxy, which runs until it is dropped.
+async fn start_proxy(datacenter: &Datacenter, options: ProxyOptions) -> Result<Proxy, DevError> {
+    let mut proxy = Proxy::new(options, ProxyPorts::for_host());
+
+    let started = timeout(STARTUP_TIMEOUT, proxy.start()).await.map_err(|_| DevError::NotReady {
+        name: datacenter.name.clone(),
+        state: "the sample proxy has not received a certificate from the agent's socket".into(),
+    })?;
+    started.map_err(CliError::Proxy)?;
+
+    Ok(proxy)
+}
+
+async fn wait_for_registration(datacenter: &Datacenter) -> Result<(), DevError> {
+    let service = sample_name(SERVICE);
+    let is_registered = || {
+        datacenter.servers.iter().all(|server| {
+            let endpoints = server.context().replica.state().state.catalog().endpoints(&service);
+            endpoints.iter().any(|endpoint| endpoint.health == EndpointHealth::Passing)
+        })
+    };
+
+    wait_until(&datacenter.name, is_registered, || format!("the catalog has no passing instance of {SERVICE}")).await
+}
+
+async fn wait_for_deregistration(datacenter: &Datacenter) -> Result<(), DevError> {
+    let replica = &datacenter.servers[0].context().replica;
+    let is_deregistered = || replica.state().state.catalog().is_empty();
+
+    wait_until(&datacenter.name, is_deregistered, || format!("the demo's {SERVICE} is still registered")).await
+}
+
+/// Runs the sample application until its listener fails.
+async fn greet_clients(listener: TcpListener) -> io::Error {
+    loop {
+        match listener.accept().await {
+            Ok((mut stream, _)) => {
+                // The proxy's health check closes its connection without reading.
+                let _ = stream.write_all(GREETING).await;
+            }
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+            Err(error) => return error,
+        }
+    }
+}
+
+/// Retries until the proxy at `address` has received the registration, and relays the greeting.
+async fn wait_for_greeting(address: SocketAddr) -> io::Result<()> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+
+    loop {
+        match timeout_at(deadline, read_greeting(address)).await? {
+            Err(_) if Instant::now() + POLL_INTERVAL < deadline => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+async fn read_greeting(address: SocketAddr) -> io::Result<()> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.read_exact(&mut [0; GREETING.len()]).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_base::expression::Expression;
+
+    use super::*;
+
+    #[test]
+    fn the_selector_quotes_the_path_of_the_program() {
+        assert!(Expression::parse(&proxy_selector(1000, r#"/home/zoë/a "b" \c/carrack"#)).is_ok());
+    }
+}
