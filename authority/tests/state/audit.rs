@@ -61,6 +61,8 @@ fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
         | StateRecord::Acme(AcmeRecord::Order(_) | AcmeRecord::Revocation(_) | AcmeRecord::DeletedCredential(..)) => {
             true
         }
+        // Instances are not audited.
+        StateRecord::CatalogNode(_) | StateRecord::Instance(_) => true,
         // The deletion of a credential stands for the deletion of its extension.
         StateRecord::Acme(AcmeRecord::Extension(id, _)) => {
             !transition.after.access().acme().includes_common_name(AccessorId(*id))

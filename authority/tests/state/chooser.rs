@@ -4,6 +4,7 @@
 mod acl;
 mod acme;
 mod agents;
+mod catalog;
 mod cluster;
 mod configuration;
 mod crls;

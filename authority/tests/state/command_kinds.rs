@@ -164,4 +164,7 @@ command_kinds! {
     Command::Party(PartyCommand::Report(..)),
     Command::Party(PartyCommand::Disconnect(..)),
     Command::Party(PartyCommand::Dismiss(..)),
+    Command::UpdateInstances(..),
+    Command::UpdateNodes(..),
+    Command::RetireAgent { .. },
 }

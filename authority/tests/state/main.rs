@@ -9,6 +9,7 @@ mod audit;
 mod banned_roots;
 mod bounds;
 mod capacity;
+mod catalog;
 mod chooser;
 mod command_kinds;
 mod compromised;

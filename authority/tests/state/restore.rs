@@ -105,7 +105,7 @@ fn stage(state: &mut State, changes: Vec<RestoreChange>) -> Command {
     Command::CommitRestore { restore: RESTORE, chunks, expected }
 }
 
-fn restore(state: &mut State, backup: &State) -> Vec<String> {
+pub(crate) fn restore(state: &mut State, backup: &State) -> Vec<String> {
     let plan = planned(state, backup);
     let commit = stage(state, plan.changes.clone());
 

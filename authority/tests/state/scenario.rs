@@ -243,6 +243,7 @@ pub(crate) fn outcome_code(outcome: &Outcome) -> &'static str {
         Outcome::Done => "done",
         Outcome::Recorded { .. } => "recorded",
         Outcome::Admitted { .. } => "admitted",
+        Outcome::InstancesUpdated(_) => "instances_updated",
         Outcome::Rejected(rejection) => rejection.code(),
     }
 }

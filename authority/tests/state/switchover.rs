@@ -11,6 +11,7 @@ use carrack_authority::{
 use uuid::Uuid;
 
 use crate::{
+    catalog::{native, register},
     federation::{federation_token, follow_all},
     rotations::done,
     scenario::{Site, federation_at, outcome_code},
@@ -54,7 +55,7 @@ fn fenced() -> (SwitchoverId, [State; 3]) {
     (id, [dc1, dc2, dc3])
 }
 
-fn recovered(state: &State) -> State {
+pub(crate) fn recovered(state: &State) -> State {
     let mut site = Site { state: state.clone(), backup: state.clone() };
     assert_eq!(site.perform(&site.recovery(FeatureLevel::SUPPORTED)).outcomes, [Outcome::Done]);
     site.state
@@ -158,4 +159,17 @@ fn a_switchover_needs_level_5_a_promotable_target_and_no_halt() {
         done(&mut dc1, obstacle);
         assert_eq!(outcome_of(&dc1, freeze_for("dc2")), "invalid");
     }
+}
+
+#[test]
+fn a_switchover_accepts_registrations_and_keeps_them() {
+    let (id, [mut dc1, mut dc2, _]) = fenced();
+    register(&mut dc1, "n1", [native("web", 443)]);
+    register(&mut dc2, "n2", [native("db", 443)]);
+
+    done(&mut dc2, SwitchoverCommand::Promote { id: id.clone(), root_key: None }.into());
+    done(&mut dc1, SwitchoverCommand::Reattach { id, primary: dc2.own_datacenter().unwrap() }.into());
+
+    assert_eq!(dc1.catalog().endpoints(&name("web")).len(), 1);
+    assert_eq!(dc2.catalog().endpoints(&name("db")).len(), 1);
 }

@@ -52,6 +52,7 @@ impl Transcript {
             Outcome::Done => format!("done: {:?}", applied.touched),
             Outcome::Recorded { sequence } => format!("recorded as {sequence}"),
             Outcome::Admitted { node } => format!("admitted as server {node}"),
+            Outcome::InstancesUpdated(results) => format!("updated instances: {results:?}"),
             Outcome::Rejected(rejection) => format!("REFUSED [{}] {rejection}", rejection.code()),
         };
         writeln!(self.text, "{} {label}{from}\n    {summary}", self.state.index()).unwrap();

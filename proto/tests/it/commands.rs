@@ -7,6 +7,7 @@ mod acme;
 mod agents;
 mod annotations;
 mod audit;
+mod catalog;
 mod common_names;
 mod crls;
 mod extended_names;
@@ -294,6 +295,7 @@ fn commands() -> Vec<Command> {
     commands.extend(agents::revoked_issuers());
     commands.extend(rotations::commands());
     commands.extend(later::commands());
+    commands.extend(catalog::commands());
     commands
 }
 
@@ -541,6 +543,7 @@ fn records() -> Vec<StateRecord> {
     records.extend(agents::revoked_issuer_records());
     records.extend(rotations::records());
     records.extend(later::records());
+    records.extend(catalog::records());
     records
 }
 
@@ -587,7 +590,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_match_the_golden_bytes_of_their_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 124, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 127, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -599,7 +602,7 @@ fn entry_matches_its_golden_bytes() {
 #[test]
 fn records_match_the_golden_bytes_of_their_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 98, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 100, "a new kind of record needs its golden bytes");
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl History {
             {
                 self.record_server(bootstrap.member.node)
             }
-            (Outcome::Done | Outcome::Rejected(_), _) => {}
+            (Outcome::Done | Outcome::InstancesUpdated(_) | Outcome::Rejected(_), _) => {}
         }
     }
 

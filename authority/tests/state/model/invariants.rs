@@ -6,12 +6,13 @@ use std::{
 };
 
 use carrack_authority::{
-    State,
+    State, WatchKey,
     id::KeyId,
     intention::{Intention, Party, Source},
     issuance::{Holder, Issuance, IssuanceRecord, IssuerCounts},
     root::{Ca, RootPhase},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
+    state::StateRecord,
     x509::leaf_name::LeafName,
 };
 
@@ -38,6 +39,35 @@ pub(super) fn check_state(state: &State) {
     check_lookups(state, &records);
     check_intentions(state);
     check_names(state);
+    check_catalog(state);
+}
+
+/// Checks the catalog's nodes, indexes and revisions against a full scan.
+fn check_catalog(state: &State) {
+    let catalog = state.catalog();
+    for node in catalog.nodes() {
+        assert!(catalog.on_node(&node.name).eq(catalog.instances().filter(|stored| stored.node == node.name)));
+        assert!(node.disconnected_at.is_some() || state.cluster().agent(&node.name).is_some());
+    }
+
+    let mut watch_keys = BTreeSet::new();
+    for stored in catalog.instances() {
+        assert!(stored.modified <= catalog.node_revision(&stored.node));
+
+        let definition = &stored.instance.definition;
+        for service in definition.mesh_service().into_iter().chain([&definition.service]) {
+            let named = catalog.instances().filter(|other| other.instance.definition.service == *service);
+            let in_mesh = catalog.instances().filter(|other| other.instance.definition.mesh_service() == Some(service));
+
+            assert!(catalog.of_service(service).eq(named) && catalog.in_mesh(service).eq(in_mesh));
+            assert!(stored.modified <= state.modified(&WatchKey::for_service(service)));
+            watch_keys.insert(WatchKey::for_service(service));
+        }
+    }
+
+    let revisions =
+        state.to_records().filter(|record| matches!(record, StateRecord::Modified(WatchKey::Service(_), _)));
+    assert_eq!(revisions.count(), watch_keys.len(), "a deleted service still has a revision");
 }
 
 /// Checks each index and counter of the issuance log against a full scan.

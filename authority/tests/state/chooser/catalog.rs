@@ -1,0 +1,57 @@
+//! Generates the commands that change instances and the connectivity of their nodes.
+
+use carrack_authority::{
+    Command, State,
+    catalog::{CheckStatus, InstanceChange, NodeChange, NodeEvent},
+    spiffe::Name,
+};
+
+use super::Chooser;
+use crate::{
+    catalog::{native, plain, put, sidecar, update},
+    world::*,
+};
+
+impl Chooser<'_> {
+    pub(super) fn catalog_command(&mut self, state: &State) -> Command {
+        let Some(agent) = self.pick(state.cluster().agents()) else { return self.agent_command(state) };
+
+        match self.below(8) {
+            0..5 => self.instance_update(state, &agent.node),
+            5..7 => self.node_changes(state),
+            _ => Command::RetireAgent { node: agent.node.clone(), expected: self.expected(Some(agent.modified)) },
+        }
+    }
+
+    fn instance_update(&mut self, state: &State, node: &Name) -> Command {
+        let changes = (0..self.below(4)).map(|_| self.instance_change());
+        let mut update = update(state, node.as_str(), changes);
+
+        update.based_on = self.expected(Some(update.based_on));
+        self.spoil(&mut update.agent_key, &[digest("x")]);
+        self.spoil(&mut update.address, &[[10, 0, 0, 2].into(), [0, 0, 0, 0].into()]);
+        Command::UpdateInstances(vec![update])
+    }
+
+    fn instance_change(&mut self) -> InstanceChange {
+        let service = self.of(&["web", "db"]);
+        let port = self.of(&[1, 1, 2, 2, 0]);
+        let instance = self.of(&[plain(service, port), sidecar(service, port), native("team-10/web", port)]);
+
+        match self.below(4) {
+            0 | 1 => put(instance),
+            2 => InstanceChange::SetStatuses(instance.definition.key(), vec![CheckStatus::Critical]),
+            _ => InstanceChange::Remove(instance.definition.key()),
+        }
+    }
+
+    fn node_changes(&mut self, state: &State) -> Command {
+        let changes = state.catalog().nodes().map(|node| NodeChange {
+            node: node.name.clone(),
+            based_on: self.expected(Some(node.modified)),
+            event: self.of(&[NodeEvent::Connected, NodeEvent::Disconnected, NodeEvent::Expired]),
+        });
+
+        Command::UpdateNodes(changes.collect())
+    }
+}
