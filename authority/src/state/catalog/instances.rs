@@ -185,7 +185,7 @@ fn check_reported_instance(update: &NodeUpdate, instance: &Instance) -> Result<(
     let uses_node_address = instance.definition.mesh_service().is_some() && instance.definition.address.is_none();
     if uses_node_address && !is_usable_address(update.address) {
         let what = format!("the node's address {}", update.address);
-        return Err(check::invalid(what, "proxies cannot connect to it; set the agent's `advertise_address`"));
+        return Err(check::invalid(what, "proxies cannot connect to it; set the agent's `advertise.address`"));
     }
     Ok(())
 }
