@@ -241,6 +241,24 @@ coverage_points! {
     LeaseExpired = "an absent party's lease expired",
     /// The response to a compromised server removed the old root without the operator, while programs reloaded late.
     CompromisedRootRemoved = "a compromised root was removed under file-based programs",
+    /// The catalog and the proxies' lists matched the running instances after the last fault.
+    CatalogConverged = "the catalog converged",
+    /// A client reached an upstream by name while a majority of the servers was down.
+    ConnectedWithoutQuorum = "a client connected by name without a quorum",
+    /// A proxy still had its list while its restarted agent had not reached a server.
+    ListSurvivedAgentRestart = "a proxy kept its list across its agent's restart",
+    /// A proxy still tried an instance whose agent the leader had marked as disconnected.
+    ListSurvivedDisconnection = "a proxy kept the instance of a disconnected agent",
+    /// A proxy still tried an instance that the leader had deleted, 72 h after its agent had disconnected.
+    ListSurvivedExpiry = "a proxy kept an instance that had expired",
+    /// A client reached the right service while that service's list had the address of another service's proxy.
+    MisdirectedAddressSkipped = "a client connected despite a misdirected registration",
+    /// A server refused an instance that an agent had reported with an insufficient token.
+    RegistrationRefused = "a server refused an unauthorized registration",
+    /// A server proposed a catalog command that had no room for another large instance.
+    CatalogCommandFull = "a catalog command reached its size limit",
+    /// An agent caused catalog commands at the highest permitted rate.
+    CatalogRateReached = "an agent's reports reached their rate limit",
 }
 
 /// The coverage points that a simulation run has reached.

@@ -4,6 +4,7 @@
 mod agents;
 mod clocks;
 mod copies;
+mod discovery;
 mod draw;
 mod halts;
 mod inject;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     agents::AgentFault,
+    discovery::{end_of, plan as plan_for_discovery},
     draw::{plan, plan_for_script},
     inject::FaultInjector,
     year::plan as plan_of_year,

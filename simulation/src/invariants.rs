@@ -5,6 +5,7 @@
 pub(crate) mod authorization;
 mod coverage_observer;
 pub(crate) mod crl_model;
+pub(crate) mod discovery;
 pub(crate) mod federation;
 pub mod intention_model;
 pub(crate) mod issuance;
@@ -139,6 +140,8 @@ impl DatacenterInvariants {
             Box::new(state::audit_log_complete::AuditLogComplete::default()),
             Box::new(state::queues_bounded::QueuesBounded),
             Box::new(raft::connected_majority_elects::ConnectedMajorityElects::default()),
+            Box::new(discovery::registration_is_authorized::RegistrationIsAuthorized),
+            Box::new(discovery::catalog_writes_bounded::CatalogWritesBounded::default()),
             Box::new(coverage_observer::CoverageObserver::default()),
         ];
 

@@ -2,6 +2,7 @@
 //! number of faults.
 
 pub mod absences;
+mod discovery;
 mod proxies;
 pub mod takeover;
 pub mod year;
@@ -89,6 +90,9 @@ pub struct Scenario {
     /// workloads.
     #[serde(default)]
     pub has_proxies: bool,
+    /// Whether proxies register instances and find their upstreams in the catalog, instead of the usual workloads.
+    #[serde(default)]
+    pub has_discovery: bool,
     /// The change that the operator makes while parties are absent, instead of running the usual workloads.
     #[serde(default)]
     pub trust_change: Option<TrustChange>,
@@ -179,6 +183,7 @@ impl Scenario {
             mesh: MeshScenario::default(),
             has_takeover: false,
             has_proxies: false,
+            has_discovery: false,
             trust_change: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
@@ -198,6 +203,9 @@ impl Scenario {
         }
         if absences::is_absence_seed(seed) {
             return scenario.with_absences();
+        }
+        if discovery::is_discovery_seed(seed) {
+            return scenario.with_discovery();
         }
 
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
@@ -237,7 +245,7 @@ impl Scenario {
 
     /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.
     pub const fn is_scripted(&self) -> bool {
-        self.has_takeover || self.has_proxies || self.has_absences()
+        self.has_takeover || self.has_proxies || self.has_absences() || self.has_discovery
     }
 
     /// Returns whether file-based programs run while agents and datacenters are absent.

@@ -7,6 +7,7 @@ mod attacker;
 mod authorization;
 mod configuration;
 mod convergence;
+mod discovery;
 mod handshake;
 mod intentions;
 mod issue;

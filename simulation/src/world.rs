@@ -73,7 +73,7 @@ pub struct SimulationRun {
     injector: FaultInjector,
     invariants: Invariants,
     /// The invariants for a run with an operator script. They replace `invariants`, which assume that no committed
-    /// entry is ever lost.
+    /// entry is ever lost. A service discovery run loses none, so it keeps `invariants`.
     takeover: Option<TakeoverInvariants>,
     roles: RoleTracker,
     random: Stream,
@@ -149,7 +149,8 @@ impl SimulationRun {
 
         let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
-        let takeover = shared.scenario.is_scripted().then(TakeoverInvariants::default);
+        let replaces_invariants = shared.scenario.is_scripted() && !shared.scenario.has_discovery;
+        let takeover = replaces_invariants.then(TakeoverInvariants::default);
         Self {
             sim,
             shared,

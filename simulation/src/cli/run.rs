@@ -68,6 +68,9 @@ pub(super) struct RunArgs {
     /// Choose a random range of seeds in which servers crash while the primary role moves to another datacenter
     #[arg(long, conflicts_with_all = ["from", "regressions", "takeovers", "proxies", "absences"])]
     switchovers: bool,
+    /// Choose a random range of seeds in which proxies use the service catalog while servers and agents fail
+    #[arg(long, conflicts_with_all = ["from", "regressions", "takeovers", "proxies", "absences", "switchovers"])]
+    discovery: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -106,6 +109,7 @@ impl RunArgs {
             None if self.proxies => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 2 * SEEDS_PER_BLOCK,
             None if self.absences => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 3 * SEEDS_PER_BLOCK,
             None if self.switchovers => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 4 * SEEDS_PER_BLOCK,
+            None if self.discovery => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 5 * SEEDS_PER_BLOCK,
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));

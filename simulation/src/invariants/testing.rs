@@ -10,6 +10,7 @@ use std::{
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State,
     acl::{AccessorId, ServiceIdentity, Token},
+    catalog::{Definition, Instance, InstanceKind},
     id::{Digest, KeyId, NodeId, Revision, Serial, StoreId},
     issuance::{Grant, Holder, HolderId, Issuance},
     key::Der,
@@ -236,4 +237,18 @@ pub(super) fn received(requested_at: u64) -> ClientEvent {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = Der::from(params.self_signed(&key).unwrap().der().as_ref());
     ClientEvent::LeafReceived { datacenter: PRIMARY, identity: WEB.into(), certificate, requested_at }
+}
+
+/// Returns an instance of `web` with one tag.
+pub(super) fn tagged_instance(tag: &str) -> Instance {
+    let definition = Definition {
+        id: "web".into(),
+        service: Name::parse("service", "web").unwrap(),
+        kind: InstanceKind::Plain,
+        address: None,
+        port: 8080,
+        tags: vec![tag.into()],
+        meta: Vec::new(),
+    };
+    Instance { definition, checks: Vec::new() }
 }

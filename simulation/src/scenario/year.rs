@@ -62,6 +62,7 @@ impl Scenario {
             mesh: MeshScenario { agents: vec![0, 1, 2], allows_by_default: false },
             has_takeover: false,
             has_proxies: false,
+            has_discovery: false,
             trust_change: None,
             has_crl_subscribers: false,
             has_key_encryption: false,

@@ -21,7 +21,7 @@ use rand::RngExt;
 use tokio::time::sleep;
 
 pub(crate) use self::convergence::has_reconnected;
-use super::{POLL_INTERVAL, attacker::replay, authorization, is_formed};
+use super::{POLL_INTERVAL, attacker::replay, authorization, discovery, is_formed};
 use crate::{
     client::{ApiRequest, ApiResponse, Client, RequestFailure},
     invariants::observations::{ClientEvent, Observation},
@@ -51,6 +51,9 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
         tokio::task::spawn_local(crls::run(worker("CRLs")));
     }
 
+    if shared.scenario.has_discovery {
+        return discovery::registrations::run(worker("registrations")).await;
+    }
     if shared.scenario.has_absences() {
         return file_program::run(worker("program")).await;
     }

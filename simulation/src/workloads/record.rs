@@ -18,6 +18,7 @@ use super::{StolenMaterial, handshake::LeafKey, prober::Bundle, root_lineage::Ro
 use crate::{
     invariants::{
         crl_model::CrlModel,
+        discovery::catalog_model::CatalogModel,
         rotation::proxies_verify_each_other::ProxyRecord,
         takeover::TakeoverRecord,
         waits::{harm_is_reported::HarmRecord, program_model::ProgramModel},
@@ -102,6 +103,7 @@ pub(crate) struct WorkloadRecord {
     pub(crate) crls: CrlModel,
     pub(crate) proxies: ProxyRecord,
     pub(crate) programs: ProgramModel,
+    pub(crate) discovery: CatalogModel,
     pub(crate) harms: HarmRecord,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) liveness_errors: BTreeMap<usize, String>,

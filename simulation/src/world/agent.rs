@@ -7,7 +7,9 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_agent::{enroll::agent_token::AgentTokenText, leaf_cache::LeafCache, state_cache::StateCache};
+use carrack_agent::{
+    catalog::Registry, enroll::agent_token::AgentTokenText, leaf_cache::LeafCache, state_cache::StateCache,
+};
 use carrack_authority::{id::KeyId, spiffe::Name};
 use carrack_base::{config::agent::SocketSettings, data_directory::StorageBackend, open_files::OpenFileLimit};
 use carrack_ports::error_chain::format_chain;
@@ -101,6 +103,8 @@ pub struct AgentCaches {
     pub followed: Arc<StateCache>,
     /// The cache of the workloads' leaves.
     pub leaves: Arc<LeafCache>,
+    /// The service instances that programs have registered.
+    pub registry: Registry,
 }
 
 /// The current and previous server connections of an agent, as reported by the agent.
@@ -305,13 +309,14 @@ impl AgentHost {
             leaf_key_kind: Default::default(),
             has_short_chains: false,
             servers: self.process().servers.clone(),
+            advertise_address: None,
             join,
         };
 
         let ports = self.ports(&shared, keys);
         match Agent::start(options, ports.clone()).await {
             Ok(agent) => {
-                if shared.scenario.has_programs() {
+                if shared.scenario.has_programs() || shared.scenario.has_discovery {
                     let path = SOCKET.into();
                     let auth_method = Name::parse("auth method", "unix").expect("the auth method name is invalid");
                     let pod_auth_method = Name::parse("auth method", NODE_AUTH_METHOD).ok();
@@ -335,8 +340,11 @@ impl AgentHost {
     async fn serve(self: Arc<Self>, shared: Arc<RunContext>, agent: &Agent) {
         {
             let mut process = self.process();
-            process.caches =
-                Some(AgentCaches { followed: agent.state_cache().clone(), leaves: agent.leaves().clone() });
+            process.caches = Some(AgentCaches {
+                followed: agent.state_cache().clone(),
+                leaves: agent.leaves().clone(),
+                registry: agent.api_state().registry.clone(),
+            });
             process.phase = Phase::Running;
         }
 

@@ -41,9 +41,14 @@ impl Network for SimulatedNetwork {
         .boxed()
     }
 
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
+    fn connect_with_local_address(&self, address: &str) -> BoxFuture<'static, io::Result<(BoxedStream, SocketAddr)>> {
         let address = address.to_owned();
-        async move { Ok(Box::new(TcpStream::connect(address).await?) as BoxedStream) }.boxed()
+        async move {
+            let stream = TcpStream::connect(address).await?;
+            let local_address = stream.local_addr()?;
+            Ok((Box::new(stream) as BoxedStream, local_address))
+        }
+        .boxed()
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {

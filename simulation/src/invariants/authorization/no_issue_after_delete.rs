@@ -96,7 +96,9 @@ impl Invariant for NoIssueAfterDelete {
                 }
                 (Command::DeleteRole { role }, Outcome::Done) => drop(tokens.roles.remove(role)),
                 (Command::AdmitAgent { node, .. }, Outcome::Done) => drop(tokens.agents.insert(node.clone())),
-                (Command::RemoveAgent { node, .. }, Outcome::Done) => drop(tokens.agents.remove(node)),
+                (Command::RemoveAgent { node, .. } | Command::RetireAgent { node, .. }, Outcome::Done) => {
+                    tokens.agents.remove(node);
+                }
                 (Command::ReplicateFromPrimary(replicated), Outcome::Done) => {
                     match &replicated.change {
                         Change::Policies { page, deleted, .. } => {

@@ -33,7 +33,7 @@ const NAME: &str = "socket_key_matches_caller";
 pub(crate) const PROGRAMS_MAX: usize = 2;
 /// The UID of the first service's program. It is high enough to have no user name on any machine that runs the
 /// simulator.
-const FIRST_USER: u32 = 2_000_000_000;
+pub(crate) const FIRST_USER: u32 = 2_000_000_000;
 /// How long a program waits for its SVID. This includes the time that the agent needs to log in.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 

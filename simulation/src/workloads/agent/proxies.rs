@@ -7,7 +7,7 @@ use std::{io, sync::Arc, time::Duration};
 use carrack_authority::spiffe::Name;
 use carrack_base::network::Network;
 use carrack_ports::BoxedStream;
-use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RemoteGroup, Upstream, UpstreamTarget};
+use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RemoteGroup, Remotes, Upstream, UpstreamTarget};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::Notify,
@@ -73,7 +73,8 @@ impl ProxyRoute {
     }
 
     fn options(&self, agent: &AgentHost) -> ProxyOptions {
-        let groups_at = |address| vec![RemoteGroup { datacenter: None, addresses: vec![address], sni: None }];
+        let groups_at =
+            |address| vec![RemoteGroup { datacenter: None, remotes: Remotes::Listed(vec![address]), sni: None }];
         let name = |text: &str| Name::parse("service", text).expect("a simulated service name is invalid");
 
         let upstream = Upstream {
@@ -91,6 +92,7 @@ impl ProxyRoute {
             service: Some(name(&self.source)),
             namespace: None,
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), format!("127.0.0.1:{PROGRAM_PORT}"))),
+            registration: None,
             upstreams: vec![upstream, revoked],
             socket: SOCKET.into(),
         }

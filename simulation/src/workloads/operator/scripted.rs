@@ -2,11 +2,13 @@
 //! script takes backups, rotates and revokes roots, and recovers from the loss of a datacenter. The checked guarantees
 //! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies, and
 //! `absences` has the one for runs with absent parties. `switchovers` moves the primary role while servers crash.
+//! `discovery` deploys services that find each other in the catalog.
 
 mod absences;
 mod changes;
 mod checks;
 mod disasters;
+mod discovery;
 mod meshes;
 mod switchovers;
 
@@ -85,6 +87,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         operator.run_with_absences(change).await
     } else if shared.scenario.has_switchover() {
         operator.run_with_switchovers().await
+    } else if shared.scenario.has_discovery {
+        operator.run_with_discovery().await
     } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {
