@@ -169,6 +169,8 @@ label_values!(
         Destination = "destination",
         /// The list of revoked certificates.
         Revoked = "revoked",
+        /// The mTLS addresses of a service.
+        Endpoints = "endpoints",
     }
 );
 

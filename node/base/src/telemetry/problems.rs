@@ -320,6 +320,10 @@ problems! {
         "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire.",
         "Run `carrack agent cache` on that host for the cause. See [reload \
          hooks](../guides/programs.md#reload-hooks-and-file-permissions).";
+    CatalogOutdated = "catalog_outdated", Warning, Datacenter, "5m":
+        "A server has refused an agent's service instance, or changes to the catalog have waited for 30 s.",
+        "`carrack status` names the instance and the reason. Register it with a valid token, or deregister it. If \
+         changes are waiting, look for health checks that flap. See [service discovery](../guides/discovery.md).";
     TableNearlyFull = "table_nearly_full", Warning, Datacenter, "5m":
         "A replicated table has reached 75 % of its limit. At the limit, clients or revocations fail.",
         "Follow the advice in `carrack status`. See [limits](../reference/limits.md).";

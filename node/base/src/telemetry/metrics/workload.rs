@@ -141,6 +141,8 @@ impl AgentMetrics {
 pub(super) struct AgentStreamMetrics {
     streams: Gauge,
     topics: Gauge,
+    catalog_instances: Gauge,
+    catalog_commands: Counter,
 }
 
 impl AgentStreamMetrics {
@@ -152,6 +154,11 @@ impl AgentStreamMetrics {
              excluding the trust bundle",
             self.topics.clone(),
         );
+
+        let help = "Service instances in this datacenter's catalog";
+        registry.register("catalog_instances", help, self.catalog_instances.clone());
+        let help = "Raft commands with changes to the catalog that this server has proposed and committed";
+        registry.register("catalog_commands", help, self.catalog_commands.clone());
     }
 }
 
@@ -163,7 +170,7 @@ pub struct AgentReading {
     /// The time of the last message from any server.
     pub last_contact: Option<Timestamp>,
     /// The number of topics of each kind, such as a service's intentions, for which the agent subscribes to updates.
-    pub subscriptions: [(TopicKind, usize); 3],
+    pub subscriptions: [(TopicKind, usize); 4],
 }
 
 impl super::Metrics {
@@ -258,6 +265,14 @@ impl super::Metrics {
     pub fn set_agent_streams(&self, streams: usize, topics: usize) {
         self.agents.streams.set(count(streams));
         self.agents.topics.set(count(topics));
+    }
+
+    pub fn set_catalog_instances(&self, instances: usize) {
+        self.agents.catalog_instances.set(count(instances));
+    }
+
+    pub fn count_catalog_command(&self) {
+        self.agents.catalog_commands.inc();
     }
 }
 
