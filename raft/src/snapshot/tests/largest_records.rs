@@ -379,7 +379,9 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::AdmittedBy(..)
         | StateRecord::RemovedBy(..)
         | StateRecord::BundleVersion(..)
+        | StateRecord::CatalogNode(..)
         | StateRecord::Flow(..) => 4 << 10,
+        StateRecord::Instance(..) => 5 << 10,
     }
 }
 
