@@ -39,6 +39,7 @@ use crate::{
     },
     audit::AuditLog,
     backup::Backups,
+    catalog::InstanceReports,
     cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery, peer_health::PeerHealth},
     federation::{bundle_fetch_status::BundleFetchStatus, forwarding::DatacenterForwarder, wan::WanChannels},
     issuance::{
@@ -120,6 +121,8 @@ pub struct ServerContext {
     pub agents: Arc<ConnectedAgents>,
     /// The agents and programs that report their loaded roots to this server.
     pub parties: PartyReports,
+    /// The agents' changes to the service catalog that are waiting or were refused.
+    pub instance_reports: InstanceReports,
     /// Becomes `true` when the server shuts down, which ends long-running requests and streams.
     pub stopped: watch::Receiver<bool>,
     /// How long a secondary accepts global tokens after its last contact with the primary. `None` means no limit.

@@ -2,6 +2,7 @@
 //! remove servers. Each reconciler has its own file: it observes the state, computes a plan with a pure function from
 //! the `authority` crate, and acts on it.
 
+pub mod catalog_nodes;
 pub mod compromise;
 pub mod dismiss_programs;
 pub mod federated_bundles;

@@ -14,6 +14,7 @@ pub mod acme;
 pub mod agent_feed;
 pub mod audit;
 pub mod backup;
+pub mod catalog;
 pub mod cluster;
 pub mod consul;
 pub mod context;

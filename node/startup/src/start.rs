@@ -420,6 +420,7 @@ impl ServerBuilder {
             refresh_hint: self.config.bundle.refresh_hint,
             polled_refresh_hint: self.config.polled_refresh_hint(),
             traffic: Traffic::default(),
+            instance_reports: Default::default(),
             denied_connections: Default::default(),
             denied_requests: Default::default(),
             identity: ServerIdentityInfo {

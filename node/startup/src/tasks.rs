@@ -14,6 +14,7 @@ use carrack_server::{
         traffic::record_flows,
     },
     backup::schedule::BackupTask,
+    catalog::write_instances,
     cluster::{
         disk_reserve::DiskReserveTask, leaderless::LeaderlessTask, member_record::MemberRecordTask, peer_health,
         trust_task::TrustTask,
@@ -37,6 +38,7 @@ use carrack_server::{
     },
     issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::ListenerLeafTask},
     leader::{
+        catalog_nodes::CatalogNodesTask,
         compromise::CompromiseTask,
         dismiss_programs::DismissProgramsTask,
         federated_bundles::FederatedBundlesTask,
@@ -115,6 +117,7 @@ impl ServerBuilder {
             reconcilers.push(Arc::new(RemoveAgentsTask { context: context.clone(), remove_after }));
         }
         reconcilers.push(Arc::new(DismissProgramsTask(context.clone())));
+        reconcilers.push(Arc::new(CatalogNodesTask(context.clone())));
         reconcilers.extend(carrack_server::crl::tasks(context, self.keys.clone()));
 
         reconcilers.push(Arc::new(FenceTask::new(context.clone())));
@@ -300,6 +303,7 @@ pub(super) fn start_streams(
     tasks.spawn(shared_messages::publish_shared_messages(context.clone(), senders.shared_messages, stopped.clone()));
     tasks.spawn(acknowledge_bundles(context.clone(), is_first_start));
     tasks.spawn(record_parties(context.clone()));
+    tasks.spawn(write_instances(context.clone()));
     tasks.spawn(announce_agents(replica.clone(), context.agents.clone(), stopped.clone()));
 
     tasks.spawn(peer_health::monitor_peers(context.clone(), stopped.clone()));

@@ -2,8 +2,9 @@
 //! state that its workloads need.
 
 mod crls;
+mod instance_reports;
 mod large_updates;
-mod readable_intentions;
+mod readable_topics;
 mod stream;
 mod token_lookups;
 
@@ -25,8 +26,8 @@ use carrack_authority::{
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
 use carrack_proto::{
     agent::{
-        Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, JoinRequest, LeaveRequest, LoggedIn,
-        Nothing, OwnCertificate, PodCaller, RenewRequest, Traffic, agents_server,
+        Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, InstancePage, JoinRequest, LeaveRequest,
+        LoggedIn, Nothing, OwnCertificate, PodCaller, RenewRequest, ReportResult, Traffic, agents_server,
     },
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
 };
@@ -69,6 +70,7 @@ pub(super) struct AgentsService {
     lookups: Arc<Semaphore>,
     large_updates: Arc<large_updates::LargeUpdates>,
     crl_reports: Semaphore,
+    report_reader: instance_reports::ReportReader,
 }
 
 impl AgentsService {
@@ -79,6 +81,7 @@ impl AgentsService {
             lookups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)),
             large_updates: Arc::default(),
             crl_reports: Semaphore::new(crls::REPORTS_MAX),
+            report_reader: instance_reports::ReportReader::new(),
         }
     }
 
@@ -232,6 +235,7 @@ impl agents_server::Agents for AgentsService {
         log_in(Caller) -> LoggedIn;
         log_in_pod(PodCaller) -> LoggedIn;
         report(Traffic) -> Nothing;
+        report_instances(Streaming<InstancePage>) -> ReportResult;
         subscribe_to_crls(CrlSubscriber) -> CrlAdmission;
         follow(Streaming<FollowRequest>) -> RpcStream<FollowResponse>;
     }
@@ -299,7 +303,8 @@ impl AgentsService {
             log::warn!(%node, error = status.message(), "cannot log out a leaving agent; its tokens will expire");
         }
 
-        let removed = self.admit(Command::RemoveAgent { node: node.clone(), expected: agent.modified }, &trail).await;
+        let retirement = self.context.replica.state().state.cluster().retirement_command(&agent);
+        let removed = self.admit(retirement, &trail).await;
         audited_rpc::finish(&self.context, &trail, removed)?;
         log::info!(%node, "an agent has left");
         Ok(Response::new(Nothing {}))

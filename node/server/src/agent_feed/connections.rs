@@ -165,6 +165,11 @@ impl ConnectedAgents {
         connected.map(|(key, agent)| (*key, agent.clone())).collect()
     }
 
+    /// Returns whether the agent has a stream to this server.
+    pub(crate) fn is_connected(&self, public_key: &Digest) -> bool {
+        self.lock().get(public_key).is_some_and(|agent| agent.disconnected_at.is_none())
+    }
+
     /// Returns the live agents, and the time until the next disconnected one stops counting as live. Drops disconnected
     /// agents that are past their grace period or no longer registered.
     pub(crate) fn live(&self, is_known: impl Fn(&Digest) -> bool) -> (Vec<ConnectedAgent>, Option<Duration>) {

@@ -2,6 +2,7 @@
 //! evaluates it once and notifies every subscribed stream. A stream therefore needs no watcher of its own on the
 //! replica, and a change costs one evaluation regardless of the number of subscribers.
 
+mod endpoint_updates;
 mod subscription;
 
 use std::{
@@ -20,20 +21,28 @@ use carrack_authority::{
 };
 use carrack_proto::{
     agent::{Heartbeat, Nothing, follow_response::Update},
-    convert::agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
+    convert::{
+        agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
+        catalog::encode_endpoints,
+    },
 };
 use carrack_raft::{Replica, StateChange};
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 use uuid::Uuid;
 
 use self::subscription::Notifier;
-pub use self::subscription::{SubscriptionLimitError, Subscriptions};
+pub use self::{
+    endpoint_updates::EndpointUpdates,
+    subscription::{SubscriptionLimitError, Subscriptions},
+};
 
 /// Interval at which a secondary datacenter checks whether its replicated tokens have become too stale.
 const TOKEN_STALENESS_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Minimum interval between two updates of a service's endpoints. The first change after a quiet period is immediate.
+const ENDPOINTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Data that an agent's stream can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +58,14 @@ pub enum Topic {
     DestinationAt(Name, FeatureLevel),
     /// The revoked leaves.
     Revoked,
+    /// The mTLS addresses of this service, and their health.
+    Endpoints(Name),
+}
+
+impl Topic {
+    const fn is_endpoints(&self) -> bool {
+        matches!(self, Self::Endpoints(_))
+    }
 }
 
 /// The current value of a topic, shared by all subscribers.
@@ -80,6 +97,10 @@ struct TopicRegistry {
     feeds: BTreeMap<Arc<Topic>, Feed>,
     by_key: BTreeMap<WatchKey, BTreeSet<Arc<Topic>>>,
     subscription_count: usize,
+    /// The part of `subscription_count` that is for endpoints.
+    endpoint_subscription_count: usize,
+    /// The endpoint topics whose service has changed, each with its feed's `throttled_until`.
+    changed_endpoints: BTreeSet<(Instant, Arc<Topic>)>,
     streams: u64,
 }
 
@@ -88,6 +109,8 @@ struct Feed {
     value: Arc<TopicValue>,
     /// The revision at which the topic was last evaluated.
     evaluated_at: u64,
+    /// The earliest time of the next evaluation. It applies only to endpoints.
+    throttled_until: Instant,
     /// The parts of the replicated state that the topic's value depends on.
     keys: Vec<WatchKey>,
     /// The subscribers, keyed by stream ID and subscription number.
@@ -114,6 +137,7 @@ impl Topics {
             let mut staleness_checks = interval(TOKEN_STALENESS_CHECK_INTERVAL);
             staleness_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
+                let endpoints_due = self.lock().changed_endpoints.first().map(|(due_at, _)| *due_at);
                 tokio::select! {
                     changed = changes.next() => match changed {
                         Some(StateChange::Keys(keys)) => self.refresh_keys(&keys).await,
@@ -123,6 +147,10 @@ impl Topics {
                     // In a secondary datacenter, tokens become stale while the primary is unreachable.
                     _ = staleness_checks.tick(), if self.token_staleness_max.is_some() => {
                         self.refresh_matching(|topic| matches!(topic, Topic::Token(_))).await;
+                    }
+                    () = sleep_until(endpoints_due.unwrap_or_else(Instant::now)), if endpoints_due.is_some() => {
+                        self.refresh_next_endpoints();
+                        tokio::task::yield_now().await;
                     }
                 }
             }
@@ -149,11 +177,25 @@ impl Topics {
 
     async fn refresh_topics(&self, topics: BTreeSet<Arc<Topic>>) {
         for topic in topics {
-            if let Some(feed) = self.lock().feeds.get_mut(&topic) {
+            if topic.is_endpoints() {
+                self.lock().schedule_endpoints(topic);
+            } else if let Some(feed) = self.lock().feeds.get_mut(&topic) {
                 self.refresh(&topic, feed);
             }
             // A global change notifies thousands of streams, so yield to other tasks.
             tokio::task::consume_budget().await;
+        }
+    }
+
+    /// Re-evaluates only one service, so that a revocation does not wait for all changed services.
+    fn refresh_next_endpoints(&self) {
+        let mut registry = self.lock();
+        let Some((due_at, topic)) = registry.changed_endpoints.pop_first() else { return };
+
+        // A feed with another time was created after the change.
+        if let Some(feed) = registry.feeds.get_mut(&topic).filter(|feed| feed.throttled_until == due_at) {
+            feed.throttled_until = Instant::now() + ENDPOINTS_INTERVAL;
+            self.refresh(&topic, feed);
         }
     }
 
@@ -182,10 +224,11 @@ impl Topics {
                 .map_or_else(Vec::new, |accessor| vec![WatchKey::Token(accessor), WatchKey::Policies]),
             Topic::Destination(name) | Topic::DestinationAt(name, _) => WatchKey::intentions_matching(name).to_vec(),
             Topic::Revoked => vec![WatchKey::Revocations],
+            Topic::Endpoints(service) => vec![WatchKey::for_service(service)],
         };
 
         let value = Arc::new(TopicValue { revision: state.index(), update });
-        Feed { value, evaluated_at: state.index(), keys, subscribers: BTreeMap::new() }
+        Feed { value, evaluated_at: state.index(), throttled_until: Instant::now(), keys, subscribers: BTreeMap::new() }
     }
 
     /// Computes the message for a topic from the given state.
@@ -205,6 +248,7 @@ impl Topics {
             Topic::Revoked => {
                 Update::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))
             }
+            Topic::Endpoints(service) => Update::Endpoints(encode_endpoints(&state.catalog().endpoints(service))),
         }
     }
 
@@ -237,6 +281,12 @@ impl TopicRegistry {
         self.feeds.get_key_value(&topic).map_or_else(|| Arc::new(topic), |(known, _)| known.clone())
     }
 
+    fn schedule_endpoints(&mut self, topic: Arc<Topic>) {
+        if let Some(feed) = self.feeds.get(&topic) {
+            self.changed_endpoints.insert((feed.throttled_until, topic));
+        }
+    }
+
     /// Stores a topic's value and subscribers. A topic without subscribers is removed from the index instead.
     fn store(&mut self, topic: Arc<Topic>, feed: Feed) {
         for key in &feed.keys {
@@ -259,6 +309,7 @@ impl TopicRegistry {
         let Some(mut feed) = self.feeds.remove(topic) else { return };
         if feed.subscribers.remove(&subscriber).is_some() {
             self.subscription_count -= 1;
+            self.endpoint_subscription_count -= usize::from(topic.is_endpoints());
         }
         self.store(topic.clone(), feed);
     }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{Command, WatchKey, party::PartyId};
+use carrack_authority::{WatchKey, party::PartyId};
 use carrack_base::log;
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
@@ -54,7 +54,7 @@ impl Task for RemoveAgentsTask {
             let overdue: Vec<_> = overdue.take(REMOVALS_PER_STEP_MAX).collect();
 
             for agent in &overdue {
-                propose(replica, Command::RemoveAgent { node: agent.node.clone(), expected: agent.modified }).await?;
+                propose(replica, state.cluster().retirement_command(agent)).await?;
                 log::warn!(node = %agent.node, "removed an agent that has exceeded agent.remove_after");
             }
             Ok(if overdue.is_empty() { Step::Idle(CHECK_INTERVAL) } else { Step::Acted })

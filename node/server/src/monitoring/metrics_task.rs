@@ -43,6 +43,7 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
             .metrics
             .set_cluster_time_ahead(clock_problems::cluster_time_skew(&context.replica.state().state, &status));
         context.metrics.set_federation_status(&federation_reading(&context));
+        context.metrics.set_catalog_instances(context.replica.state().state.catalog().instance_count());
 
         context.halt_timer.observe(context.replica.state().state.cluster().is_halted(), context.replica.cluster_time());
         alerts::observe_rotation(&context, &context.replica.state().state);

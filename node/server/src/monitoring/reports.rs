@@ -38,7 +38,7 @@ use self::{
 };
 use super::{alerts, meshes, supplied_certificates, waits};
 use crate::{
-    cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason,
+    catalog, cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason,
     leader::rotate::ROTATE, service::switchover,
 };
 
@@ -176,6 +176,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         .into_iter()
         .next(),
         agent_files_problem: context.agents.files_problem(),
+        catalog_problem: catalog::report_problem(context),
         issuing_problem: issuing_problem(context),
         key_encryption: own_key_encryption(context),
         wrapping_key_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.restart_problem()),
@@ -280,6 +281,11 @@ pub fn agent_files_problems(context: &ServerContext, state: &State) -> Vec<Strin
     server_problems(context, state, |report| report.agent_files_problem.clone())
 }
 
+/// Returns one problem for each server of this datacenter that refuses or delays the instances of its agents.
+pub fn catalog_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.catalog_problem.clone())
+}
+
 fn second_primary_problem(context: &ServerContext) -> Option<String> {
     let state = &context.replica.state().state;
     let name =
@@ -375,7 +381,7 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
     report
 }
 
-pub(super) fn shorten(text: &str) -> String {
+pub(crate) fn shorten(text: &str) -> String {
     text.chars().take(TEXT_CHARACTERS_MAX).collect()
 }
 
@@ -423,6 +429,7 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.lost_revocation_problem = response.lost_revocation_problem.as_deref().map(shorten);
     response.supplied_certificate_problem = response.supplied_certificate_problem.as_deref().map(shorten);
     response.agent_files_problem = response.agent_files_problem.as_deref().map(shorten);
+    response.catalog_problem = response.catalog_problem.as_deref().map(shorten);
     response.issuing_problem = response.issuing_problem.as_deref().map(shorten);
     response.key_encryption = response.key_encryption.as_deref().map(shorten);
     response.wrapping_key_problem = response.wrapping_key_problem.as_deref().map(shorten);

@@ -8,7 +8,7 @@ use carrack_authority::{
     acl::token::secret_digest,
     agent::Agent,
     id::{Digest, FeatureLevel, Revision},
-    levels::{HEARTBEAT_TIME, LOADED_TRUST},
+    levels::{CATALOG, HEARTBEAT_TIME, LOADED_TRUST},
     spiffe::Name,
 };
 use carrack_base::log;
@@ -36,8 +36,9 @@ use uuid::Uuid;
 use super::{
     NOT_AN_AGENT,
     crls::CrlCursor,
-    large_updates::LargeUpdates,
-    readable_intentions::{NOT_READABLE, PermissionCheck, ReadableDestinations},
+    instance_reports::no_catalog_message,
+    large_updates::{EndpointTurn, LargeUpdates},
+    readable_topics::{PermissionCheck, ProtectedTopic, ReadableTopics},
     token_lookups::{FinishedLookup, TokenLookups},
 };
 
@@ -71,11 +72,17 @@ impl AgentStream {
         Self { context, lookups, large_updates, agent, presence, reads }
     }
 
-    fn heartbeat(&self) -> Heartbeat {
+    /// Reads both revisions from one state, because the agent compares them with the result of its last report.
+    fn heartbeat(&self) -> FollowResponse {
         let applied = self.context.replica.state();
         let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
+        let has_catalog = self.reads >= CATALOG && applied.state.cluster().supports(CATALOG);
 
-        Heartbeat { server_time: (self.reads >= HEARTBEAT_TIME).then_some(time.0) }
+        let heartbeat = Heartbeat {
+            server_time: (self.reads >= HEARTBEAT_TIME).then_some(time.0),
+            catalog_revision: has_catalog.then(|| applied.state.catalog().node_revision(&self.agent.node).0),
+        };
+        FollowResponse { number: 0, revision: applied.state.index(), update: Some(UpdatePayload::Alive(heartbeat)) }
     }
 
     /// Handles the agent's requests, and returns the stream of responses and updates.
@@ -91,7 +98,9 @@ impl AgentStream {
             let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
             let mut subscriptions = self.context.topics.register_stream();
             let mut lookups = TokenLookups::new(self.lookups.clone());
-            let mut readable = ReadableDestinations::default();
+            let mut readable = ReadableTopics::default();
+            let mut endpoints = subscriptions.endpoint_updates();
+            let mut endpoint_turn = EndpointTurn::default();
 
             if let Err(status) = self.subscribe_to_agent(&mut subscriptions) {
                 yield Err(status);
@@ -172,6 +181,11 @@ impl AgentStream {
                             return;
                         }
                     }
+                    () = async { endpoint_turn.wait(&self.large_updates, endpoints.next_size().await).await } => {
+                        if let Some((number, value)) = endpoints.take() {
+                            yield Ok(response(number, &value));
+                        }
+                    }
                     looked_up = lookups.next() => {
                         yield Ok(self.finish_lookup(&mut subscriptions, looked_up));
                         for response in self.cancel_unauthorized(&mut readable, None, &mut subscriptions, &lookups) {
@@ -210,7 +224,7 @@ impl AgentStream {
                         }
 
                         next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
-                        yield Ok(self.current_response(0, UpdatePayload::Alive(self.heartbeat())));
+                        yield Ok(self.heartbeat());
                     }
                     () = wait_for_stop(&mut stopped) => {
                         yield Err(Status::unavailable("this server is shutting down"));
@@ -233,7 +247,7 @@ impl AgentStream {
             &mut BundleSubscription,
             &mut Subscriptions,
             &mut TokenLookups,
-            &mut ReadableDestinations,
+            &mut ReadableTopics,
         ),
         shared_messages: &mut watch::Receiver<Arc<SharedMessages>>,
         Subscribe { number, what, by }: Subscribe,
@@ -263,22 +277,49 @@ impl AgentStream {
             Some(subscribe::What::Destination(name)) => {
                 let name = Name::parse_service("destination", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
-                if !self.with_permissions(lookups, |permissions| {
-                    readable.try_add(number, &name, by, subscriptions, permissions)
-                }) {
-                    return Ok(Some(self.unavailable(number, NOT_READABLE.into())));
+                let protected = ProtectedTopic::Intentions(name);
+                Ok(Some(self.subscribe_if_readable((subscriptions, lookups, readable), number, by, protected)))
+            }
+            Some(subscribe::What::Endpoints(name)) => {
+                let name = Name::parse_service("service", &name);
+                let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
+                if !self.context.replica.state().state.cluster().supports(CATALOG) {
+                    return Ok(Some(self.unavailable(number, no_catalog_message())));
                 }
 
-                let response = self.subscribe_to_topic(subscriptions, number, self.destination(name));
-                if !subscriptions.is_in_use(number) {
-                    readable.remove(number);
-                }
-                Ok(Some(response))
+                let protected = ProtectedTopic::Endpoints(name);
+                Ok(Some(self.subscribe_if_readable((subscriptions, lookups, readable), number, by, protected)))
             }
             Some(subscribe::What::Revoked(Nothing {})) => {
                 Ok(Some(self.subscribe_to_topic(subscriptions, number, Topic::Revoked)))
             }
         }
+    }
+
+    /// Subscribes to a topic if one of the agent's tokens may read it, and returns the first response.
+    fn subscribe_if_readable(
+        &self,
+        (subscriptions, lookups, readable): (&mut Subscriptions, &TokenLookups, &mut ReadableTopics),
+        number: u32,
+        token_hint: u32,
+        protected: ProtectedTopic,
+    ) -> FollowResponse {
+        let is_readable = self.with_permissions(lookups, |permissions| {
+            readable.try_add(number, &protected, token_hint, subscriptions, permissions)
+        });
+        if !is_readable {
+            return self.current_response(number, protected.refusal());
+        }
+
+        let topic = match protected {
+            ProtectedTopic::Intentions(destination) => self.destination(destination),
+            ProtectedTopic::Endpoints(service) => Topic::Endpoints(service),
+        };
+        let response = self.subscribe_to_topic(subscriptions, number, topic);
+        if !subscriptions.is_in_use(number) {
+            readable.remove(number);
+        }
+        response
     }
 
     fn with_permissions<T>(&self, lookups: &TokenLookups, check: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
@@ -291,15 +332,15 @@ impl AgentStream {
     /// each.
     fn cancel_unauthorized(
         &self,
-        readable: &mut ReadableDestinations,
+        readable: &mut ReadableTopics,
         changed: Option<u32>,
         subscriptions: &mut Subscriptions,
         lookups: &TokenLookups,
     ) -> Vec<FollowResponse> {
         let unauthorized = self
             .with_permissions(lookups, |permissions| readable.remove_unauthorized(changed, subscriptions, permissions));
-        unauthorized.iter().for_each(|number| subscriptions.unsubscribe(*number));
-        unauthorized.into_iter().map(|number| self.unavailable(number, NOT_READABLE.into())).collect()
+        unauthorized.iter().for_each(|(number, _)| subscriptions.unsubscribe(*number));
+        unauthorized.into_iter().map(|(number, protected)| self.current_response(number, protected.refusal())).collect()
     }
 
     /// Returns the topic for a destination's intentions. For an older agent, the topic omits the intentions that the
@@ -364,7 +405,7 @@ fn response(number: u32, value: &TopicValue) -> FollowResponse {
 }
 
 /// Waits until the server stops. A closed channel means that the server was dropped, which also counts as a stop.
-async fn wait_for_stop(stopped: &mut watch::Receiver<bool>) {
+pub(super) async fn wait_for_stop(stopped: &mut watch::Receiver<bool>) {
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 

@@ -8,12 +8,19 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::{Topic, TopicValue, Topics};
+use super::{EndpointUpdates, Topic, TopicRegistry, TopicValue, Topics};
 
 /// Maximum number of subscriptions per stream. It is slightly higher than an agent's own limit.
 const STREAM_SUBSCRIPTIONS_MAX: usize = 25_000;
 /// Maximum number of subscriptions per server: 50 topics for each of 10,000 agents, at about 200 bytes each.
 const SERVER_SUBSCRIPTIONS_MAX: usize = 500_000;
+/// Maximum number of endpoint subscriptions per stream, slightly above an agent's own limit. They do not count toward
+/// the limits above, so they never displace a subscription to a token or to revocations.
+const STREAM_ENDPOINTS_MAX: usize = 17_000;
+/// The number of endpoint subscriptions on a server from which each stream gets only its reserved ones.
+const SERVER_ENDPOINTS_MAX: usize = 250_000;
+/// The number of endpoint subscriptions that a stream can have regardless of the other streams.
+const STREAM_ENDPOINTS_RESERVED: usize = 32;
 
 /// A subscription limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +36,13 @@ pub enum SubscriptionLimitError {
          agents; either there are too few servers, or the agents are concentrated on a few of them"
     )]
     PerServer,
+    #[error("an agent can subscribe to the addresses of at most {STREAM_ENDPOINTS_MAX} services")]
+    EndpointsPerStream,
+    #[error(
+        "this server has reached its limit of {SERVER_ENDPOINTS_MAX} subscriptions to the addresses of services, and \
+         accepts only {STREAM_ENDPOINTS_RESERVED} per agent; add servers, or remove unused upstreams"
+    )]
+    EndpointsPerServer,
 }
 
 /// The pending updates of one stream: the latest value of each changed topic, keyed by subscription number.
@@ -43,7 +57,10 @@ pub struct Subscriptions {
     topics: Arc<Topics>,
     stream: u64,
     notifier: Arc<Notifier>,
+    endpoint_notifier: Arc<Notifier>,
     items: BTreeMap<u32, Arc<Topic>>,
+    /// The number of `items` that are for endpoints.
+    endpoint_count: usize,
 }
 
 impl Topics {
@@ -55,7 +72,9 @@ impl Topics {
             topics: self.clone(),
             stream: registry.streams,
             notifier: Arc::default(),
+            endpoint_notifier: Arc::default(),
             items: BTreeMap::new(),
+            endpoint_count: 0,
         }
     }
 }
@@ -64,16 +83,13 @@ impl Subscriptions {
     /// Subscribes to a topic under an unused number, and returns its current value. No subscription is created if that
     /// value is terminal.
     pub fn subscribe(&mut self, number: u32, topic: Topic) -> Result<Arc<TopicValue>, SubscriptionLimitError> {
-        if self.items.len() >= STREAM_SUBSCRIPTIONS_MAX {
-            return Err(SubscriptionLimitError::PerStream);
-        }
         let mut registry = self.topics.lock();
-        if registry.subscription_count >= SERVER_SUBSCRIPTIONS_MAX {
-            return Err(SubscriptionLimitError::PerServer);
-        }
+        self.check_limits(&registry, &topic)?;
 
         let topic = registry.intern(topic);
         let mut feed = match registry.feeds.remove(&topic) {
+            // If the list is outdated, this subscriber receives the next update together with the others.
+            Some(feed) if topic.is_endpoints() => feed,
             Some(mut feed) => {
                 self.topics.refresh(&topic, &mut feed);
                 feed
@@ -83,19 +99,57 @@ impl Subscriptions {
 
         let value = feed.value.clone();
         if !value.is_terminal() {
-            feed.subscribers.insert((self.stream, number), self.notifier.clone());
+            feed.subscribers.insert((self.stream, number), self.notifier_for(&topic).clone());
             registry.subscription_count += 1;
+            registry.endpoint_subscription_count += usize::from(topic.is_endpoints());
+            self.endpoint_count += usize::from(topic.is_endpoints());
             self.items.insert(number, topic.clone());
         }
         registry.store(topic, feed);
         Ok(value)
     }
 
+    fn check_limits(&self, registry: &TopicRegistry, topic: &Topic) -> Result<(), SubscriptionLimitError> {
+        if topic.is_endpoints() {
+            return self.check_endpoint_limits(registry);
+        }
+
+        if self.items.len() - self.endpoint_count >= STREAM_SUBSCRIPTIONS_MAX {
+            return Err(SubscriptionLimitError::PerStream);
+        }
+        if registry.subscription_count - registry.endpoint_subscription_count >= SERVER_SUBSCRIPTIONS_MAX {
+            return Err(SubscriptionLimitError::PerServer);
+        }
+        Ok(())
+    }
+
+    fn check_endpoint_limits(&self, registry: &TopicRegistry) -> Result<(), SubscriptionLimitError> {
+        if self.endpoint_count >= STREAM_ENDPOINTS_MAX {
+            return Err(SubscriptionLimitError::EndpointsPerStream);
+        }
+
+        let is_server_full = registry.endpoint_subscription_count >= SERVER_ENDPOINTS_MAX;
+        if is_server_full && self.endpoint_count >= STREAM_ENDPOINTS_RESERVED {
+            return Err(SubscriptionLimitError::EndpointsPerServer);
+        }
+        Ok(())
+    }
+
+    fn notifier_for(&self, topic: &Topic) -> &Arc<Notifier> {
+        if topic.is_endpoints() { &self.endpoint_notifier } else { &self.notifier }
+    }
+
+    /// Returns the receiver of changed endpoint lists, which [`Self::changed`] omits.
+    pub fn endpoint_updates(&self) -> EndpointUpdates {
+        EndpointUpdates::new(self.endpoint_notifier.clone(), self.notifier.clone())
+    }
+
     /// Cancels a subscription.
     pub fn unsubscribe(&mut self, number: u32) {
         let Some(topic) = self.items.remove(&number) else { return };
         self.topics.lock().unsubscribe(&topic, (self.stream, number));
-        self.notifier.lock().remove(&number);
+        self.notifier_for(&topic).lock().remove(&number);
+        self.endpoint_count -= usize::from(topic.is_endpoints());
     }
 
     /// Returns the number of subscriptions.
@@ -129,7 +183,7 @@ impl Subscriptions {
                 }
                 return (number, value);
             }
-            self.notifier.has_pending.notified().await;
+            self.notifier.notified().await;
         }
     }
 }
@@ -149,7 +203,11 @@ impl Notifier {
         self.has_pending.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<TopicValue>>> {
+    pub(super) async fn notified(&self) {
+        self.has_pending.notified().await;
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<TopicValue>>> {
         // Poisoning is harmless: each update is one map operation, so a panic leaves no partial state.
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }

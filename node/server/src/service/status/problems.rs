@@ -128,6 +128,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::SuppliedCertificateExpiring.each(reports::supplied_certificate_problems(context, state)));
 
     problems.extend(Code::AgentFilesFailing.each(reports::agent_files_problems(context, state)));
+    problems.extend(Code::CatalogOutdated.each(reports::catalog_problems(context, state)));
     problems.extend(Code::ServerNotIssuing.each(reports::issuing_problems(context, state)));
     if awaits_every_agent(state) {
         problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state, context.now())));

@@ -1,0 +1,142 @@
+//! Limits the intentions and endpoints that an agent can read. An agent may subscribe to them only if it also subscribes
+//! to a token that may read them. A compromised host therefore reveals only the data that its own services may read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carrack_authority::{
+    State,
+    acl::{AccessorId, Authorizer},
+    catalog::may_discover,
+    id::Digest,
+    intention::Party,
+    spiffe::Name,
+    time::Timestamp,
+};
+use carrack_proto::agent::follow_response::Update;
+use carrack_server::agent_feed::topics::{Subscriptions, Topic};
+
+/// The error message for a destination that none of the agent's tokens may read.
+const NOT_READABLE: &str =
+    "none of the ACL tokens in use on this agent has permission to read the intentions of this destination service";
+
+/// The data of one service that only some tokens may read.
+#[derive(Clone)]
+pub(super) enum ProtectedTopic {
+    Intentions(Name),
+    Endpoints(Name),
+}
+
+impl ProtectedTopic {
+    fn is_readable_by(&self, authorizer: &Authorizer) -> bool {
+        match self {
+            Self::Intentions(destination) => authorizer.intention_read(&Party::Service(destination.clone())),
+            Self::Endpoints(service) => may_discover(authorizer, service),
+        }
+    }
+
+    /// Returns the response to an agent that has no token with permission to read the topic.
+    pub(super) fn refusal(&self) -> Update {
+        match self {
+            Self::Intentions(_) => Update::Unavailable(NOT_READABLE.into()),
+            Self::Endpoints(service) => Update::Unavailable(format!(
+                "none of the ACL tokens in use on this agent may discover `{service}`; add a policy with service:read \
+                 on that service"
+            )),
+        }
+    }
+}
+
+/// The protected topics that one stream subscribes to, each with the token that authorizes it.
+#[derive(Default)]
+pub(super) struct ReadableTopics {
+    topics: BTreeMap<u32, (ProtectedTopic, AuthorizingToken)>,
+    by_token: BTreeMap<AuthorizingToken, BTreeSet<u32>>,
+}
+
+/// Identifies the ACL token that lets an agent read a topic, by the number of the agent's subscription to that token.
+/// `None` means that token lookups are still pending, and one of those tokens may grant the access.
+type AuthorizingToken = Option<u32>;
+
+/// The inputs for checking a token's permissions: the state and the cluster time.
+pub(super) struct PermissionCheck<'a> {
+    pub(super) state: &'a State,
+    pub(super) now: Timestamp,
+    /// Whether the stream has token lookups pending at the leader.
+    pub(super) has_pending_lookups: bool,
+}
+
+impl PermissionCheck<'_> {
+    fn may_read(&self, secret: &Digest, protected: &ProtectedTopic) -> bool {
+        let token = self.state.access().acl().token_by_secret(secret, self.now);
+        token.is_some_and(|token| {
+            token.accessor != AccessorId::ANONYMOUS && protected.is_readable_by(&self.state.authorizer(token))
+        })
+    }
+
+    /// Returns the subscription number of a token that may read the protected topic. Tries `hint` first, which is
+    /// the token that the agent named. Older agents name none.
+    fn authorizing_token(
+        &self,
+        subscriptions: &Subscriptions,
+        hint: u32,
+        protected: &ProtectedTopic,
+    ) -> AuthorizingToken {
+        let hint = subscriptions.topic(hint).map(|topic| (hint, topic));
+
+        // Try the newest first: an older agent subscribes to the token just before the destination.
+        let mut candidates = hint.into_iter().chain(subscriptions.newest_first());
+        candidates.find_map(|(number, topic)| match topic {
+            Topic::Token(secret) => self.may_read(secret, protected).then_some(number),
+            _ => None,
+        })
+    }
+}
+
+impl ReadableTopics {
+    /// Registers subscription `number` for the topic if the agent may read it. Returns whether it was registered.
+    pub(super) fn try_add(
+        &mut self,
+        number: u32,
+        protected: &ProtectedTopic,
+        hint: u32,
+        subscriptions: &Subscriptions,
+        permissions: &PermissionCheck<'_>,
+    ) -> bool {
+        let token = permissions.authorizing_token(subscriptions, hint, protected);
+        let is_allowed = token.is_some() || permissions.has_pending_lookups;
+        if is_allowed {
+            self.topics.insert(number, (protected.clone(), token));
+            self.by_token.entry(token).or_default().insert(number);
+        }
+        is_allowed
+    }
+
+    /// Removes the subscription.
+    pub(super) fn remove(&mut self, number: u32) {
+        let Some((_, token)) = self.topics.remove(&number) else { return };
+        if let Some(numbers) = self.by_token.get_mut(&token) {
+            numbers.remove(&number);
+            if numbers.is_empty() {
+                self.by_token.remove(&token);
+            }
+        }
+    }
+
+    /// Checks the topics again after the permissions of token `changed` have changed, or after a token lookup has
+    /// finished (`None`). Removes and returns the subscriptions that no token authorizes any longer.
+    pub(super) fn remove_unauthorized(
+        &mut self,
+        changed: AuthorizingToken,
+        subscriptions: &Subscriptions,
+        permissions: &PermissionCheck<'_>,
+    ) -> Vec<(u32, ProtectedTopic)> {
+        let mut unauthorized = Vec::new();
+        for number in self.by_token.remove(&changed).unwrap_or_default() {
+            let Some((protected, _)) = self.topics.remove(&number) else { continue };
+            if !self.try_add(number, &protected, changed.unwrap_or_default(), subscriptions, permissions) {
+                unauthorized.push((number, protected));
+            }
+        }
+        unauthorized
+    }
+}

@@ -1,0 +1,118 @@
+//! Tests of the differences between reported and stored instances.
+
+use carrack_authority::{
+    catalog::{
+        CheckStatus::{Critical, Passing, Warning},
+        Definition, InstanceKind,
+    },
+    id::{Digest, Revision},
+    spiffe::Name,
+};
+
+use super::*;
+
+/// Authorizes only the instance with this ID.
+struct Permits(&'static str);
+
+impl RegistrationCheck for Permits {
+    fn authorize(&self, _: Option<&Digest>, new: &Definition, _: Option<&Definition>) -> Result<(), InstanceRefusal> {
+        if *new.id == *self.0 { Ok(()) } else { Err(InstanceRefusal::UnknownToken) }
+    }
+
+    fn admit(&self, instance: &Instance) -> Result<(), InstanceRefusal> {
+        Ok(instance.validate()?)
+    }
+}
+
+fn instance(id: &str, status: CheckStatus) -> Instance {
+    let definition = Definition {
+        id: id.into(),
+        service: Name::parse_service("service", "web").unwrap(),
+        kind: InstanceKind::Native,
+        address: None,
+        port: 8443,
+        tags: Vec::new(),
+        meta: Vec::new(),
+    };
+
+    Instance { definition, checks: vec![Check { id: "tcp".into(), name: "tcp".into(), kind: CheckKind::Tcp, status }] }
+}
+
+fn key(id: &str) -> InstanceKey {
+    instance(id, Passing).definition.key()
+}
+
+fn report(instances: impl IntoIterator<Item = Instance>) -> InstanceReport {
+    let entry = |instance: Instance| (instance.definition.key(), ReportedInstance { instance, secret: None });
+
+    InstanceReport {
+        based_on: Revision(1),
+        address: [192, 0, 2, 1].into(),
+        instances: instances.into_iter().map(entry).collect(),
+        keeps_unlisted: false,
+        removed: [].into(),
+    }
+}
+
+/// `stored` is in the order of the last write.
+fn diff(stored: impl IntoIterator<Item = Instance>, report: &InstanceReport, bytes_max: usize) -> Diff {
+    let node = Name::parse("node name", "host").unwrap();
+    let record = |(instance, modified)| StoredInstance { node: node.clone(), instance, created: modified, modified };
+    let stored: Vec<_> = stored.into_iter().zip((1..).map(Revision)).map(record).collect();
+
+    Diff::new(stored.iter(), report, &Permits("permitted"), bytes_max)
+}
+
+#[test]
+fn only_a_new_definition_needs_a_token_and_is_refused_alone() {
+    let stored = ["same", "failing", "gone"].map(|id| instance(id, Passing));
+    let passing = ["same", "permitted", "forbidden"].map(|id| instance(id, Passing));
+
+    let diff = diff(stored, &report(passing.into_iter().chain([instance("failing", Critical)])), usize::MAX);
+
+    let expected = [
+        InstanceChange::Remove(key("gone")),
+        InstanceChange::SetStatuses(key("failing"), vec![Critical]),
+        InstanceChange::Put(instance("permitted", Passing).into()),
+    ];
+    assert_eq!(diff.changes, expected);
+    assert!(matches!(&diff.refused[..], [(refused, _)] if *refused == key("forbidden")));
+    assert!(!diff.is_incomplete);
+}
+
+#[test]
+fn restarted_agent_removes_only_the_instances_that_it_names() {
+    let report = InstanceReport { keeps_unlisted: true, removed: [key("b"), key("c")].into(), ..report([]) };
+
+    let diff = diff(["a", "b"].map(|id| instance(id, Passing)), &report, usize::MAX);
+
+    assert_eq!(diff.changes, [InstanceChange::Remove(key("b"))]);
+}
+
+#[test]
+fn refused_redefinition_corrects_the_stored_health_once() {
+    let changes = |stored, reported: &Instance| diff([stored], &report([reported.clone()]), usize::MAX).changes;
+
+    let mut tagged = instance("a", Warning);
+    tagged.definition.tags.push("v2".into());
+    assert_eq!(changes(instance("a", Passing), &tagged), [InstanceChange::SetStatuses(key("a"), vec![Warning])]);
+
+    let mut moved = instance("a", Passing);
+    moved.definition.port += 1;
+    assert_eq!(changes(instance("a", Passing), &moved), [InstanceChange::SetStatuses(key("a"), vec![Critical])]);
+
+    let unchecked = Instance { checks: Vec::new(), ..instance("a", Passing) };
+    let Some(InstanceChange::Put(corrected)) = changes(unchecked, &moved).pop() else { panic!("no check was added") };
+    assert_eq!((corrected.status(), corrected.definition.port), (Critical, 8443));
+    assert_eq!(changes(*corrected, &moved), []);
+}
+
+#[test]
+fn short_turn_updates_the_least_recently_written_instance() {
+    let report = report(["a", "b"].map(|id| instance(id, Critical)));
+
+    let diff = diff(["b", "a"].map(|id| instance(id, Passing)), &report, 1);
+
+    assert_eq!(diff.changes, [InstanceChange::SetStatuses(key("b"), vec![Critical])]);
+    assert!(diff.is_incomplete);
+}

@@ -1,0 +1,82 @@
+//! Decides whether an instance may be stored. The agent has checked the token too, but a compromised agent must not be
+//! able to register services for which it has no token.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    Rejection, State,
+    catalog::{Definition, Instance, InvalidInstance},
+    id::Digest,
+    spiffe::Name,
+    time::Timestamp,
+};
+
+use crate::issuance::service::TOKEN_IS_STALE;
+
+/// The reason why one instance of a report is not stored.
+#[derive(Debug, thiserror::Error)]
+pub enum InstanceRefusal {
+    #[error("the registering token does not exist or has expired; register the instance again with a valid token")]
+    UnknownToken,
+    #[error("the registering token is global, and {TOKEN_IS_STALE}")]
+    StaleToken,
+    #[error("the registering token lacks service:write on `{0}`")]
+    NotPermitted(Name),
+    #[error(
+        "the ID belongs to an instance of `{0}`, on which the registering token lacks service:write; deregister the \
+         ID, and use another one"
+    )]
+    ReplacementNotPermitted(Name),
+    #[error(transparent)]
+    Invalid(#[from] InvalidInstance),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+}
+
+/// The checks that precede the proposal of an instance.
+pub(super) trait RegistrationCheck {
+    /// Checks that the token with this secret may register `definition`, and may delete `replaced`.
+    fn authorize(
+        &self,
+        secret: Option<&Digest>,
+        definition: &Definition,
+        replaced: Option<&Definition>,
+    ) -> Result<(), InstanceRefusal>;
+
+    /// Checks that the state machine would accept the instance, so that a known refusal costs no Raft write.
+    fn admit(&self, instance: &Instance) -> Result<(), InstanceRefusal>;
+}
+
+/// Checks the instances of one node against the replicated state.
+pub(super) struct StateCheck<'a> {
+    pub(super) state: &'a State,
+    pub(super) node: &'a Name,
+    pub(super) now: Timestamp,
+    pub(super) token_staleness_max: Option<Duration>,
+}
+
+impl RegistrationCheck for StateCheck<'_> {
+    fn authorize(
+        &self,
+        secret: Option<&Digest>,
+        definition: &Definition,
+        replaced: Option<&Definition>,
+    ) -> Result<(), InstanceRefusal> {
+        let token = secret.and_then(|secret| self.state.access().acl().token_by_secret(secret, self.now));
+        let token = token.ok_or(InstanceRefusal::UnknownToken)?;
+        if self.state.is_stale(token, self.now, self.token_staleness_max) {
+            return Err(InstanceRefusal::StaleToken);
+        }
+
+        let authorizer = self.state.authorizer(token);
+        definition.check_permission(&authorizer).map_err(|service| InstanceRefusal::NotPermitted(service.clone()))?;
+
+        let replacement = replaced.map_or(Ok(()), |replaced| replaced.check_permission(&authorizer));
+        replacement.map_err(|service| InstanceRefusal::ReplacementNotPermitted(service.clone()))
+    }
+
+    fn admit(&self, instance: &Instance) -> Result<(), InstanceRefusal> {
+        instance.validate()?;
+        Ok(self.state.check_instance(self.node, &instance.definition)?)
+    }
+}
