@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use anyhow::{Context, ensure};
 use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_base::tls::client::ServerRoots;
-use carrack_proto::agent::follow_response::Update;
+use carrack_proto::agent::{follow_response::Update, subscribe::What};
 use carrack_tests::{
     cluster::Cluster,
     grpc::{connect_agent, join_agent},
@@ -101,9 +101,9 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
         for number in 0..arguments.streams {
             let channel = channels[number % channels.len()].clone();
             let token = tokens[number % tokens.len()];
-            let destinations =
-                vec![SHARED_DESTINATION.to_owned(), format!("service-{}", number % arguments.destinations)];
-            running.spawn(follower::follow(channel, token, destinations, bench.tracker.clone()));
+            let destinations = [SHARED_DESTINATION.to_owned(), format!("service-{}", number % arguments.destinations)];
+            let topics = destinations.map(What::Destination).into();
+            running.spawn(follower::follow(channel, token, topics, bench.tracker.clone()));
         }
         within("the streams to open", bench.tracker.open(bench.streams)).await?;
         sleep(Duration::from_secs(2)).await;

@@ -46,6 +46,8 @@ const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 const REQUEST_QUEUE_CAPACITY: usize = 8;
 /// The ID of the trust bundle subscription on an agent stream. The other subscriptions are numbered after it.
 const BUNDLE: u32 = 1;
+/// The ID of the token subscription, which authorizes the subscriptions to endpoints.
+const TOKEN: u32 = BUNDLE + 1;
 /// The lifetime of a CRL subscriber's certificate, which must outlast the benchmark.
 const SUBSCRIBER_TTL: Duration = Duration::from_secs(24 * 3600);
 /// A real agent's timeout for a CRL subscriber's report.
@@ -156,14 +158,14 @@ impl StreamTracker {
     }
 }
 
-/// Runs one agent stream until it closes. The stream subscribes to the trust bundle, an ACL token, the intentions of
-/// `destinations` and the revoked certificates, and acknowledges each trust bundle.
-pub(crate) async fn follow(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: Arc<StreamTracker>) {
+/// Runs one agent stream until it closes. The stream subscribes to the trust bundle, an ACL token, `topics` and
+/// the revoked certificates, and acknowledges each trust bundle.
+pub(crate) async fn follow(channel: Channel, token: Uuid, topics: Vec<What>, tracker: Arc<StreamTracker>) {
     let crls = CrlSubscriptions::default();
     let problems = LeafFileProblems::default();
     let subscriber = tracker.wants_crls.then(|| crls.subscribe("files:/etc/nginx/tls", false));
     let result = tokio::select! {
-        result = run(channel.clone(), token, destinations, subscriber, &tracker) => result,
+        result = run(channel.clone(), token, topics, subscriber, &tracker) => result,
         () = crls.report(&problems, |report| send_report(channel.clone(), report)), if tracker.wants_crls => return,
     };
 
@@ -188,7 +190,7 @@ async fn send_report(channel: Channel, report: SubscriberReport) -> Result<Revis
 async fn run(
     channel: Channel,
     token: Uuid,
-    destinations: Vec<String>,
+    topics: Vec<What>,
     subscriber: Option<CrlSubscription>,
     tracker: &StreamTracker,
 ) -> anyhow::Result<()> {
@@ -203,13 +205,14 @@ async fn run(
 
     tracker.may_subscribe.subscribe().wait_for(|may_subscribe| *may_subscribe).await?;
     let mut subscriptions = vec![What::Bundle(Nothing {}), What::Token(token.as_bytes().to_vec().into())];
-    subscriptions.extend(destinations.into_iter().map(What::Destination));
+    subscriptions.extend(topics);
     subscriptions.push(What::Revoked(Nothing {}));
     let mut missing = BTreeSet::new();
     let mut last = 0;
     for (number, what) in (BUNDLE..).zip(subscriptions) {
+        let by = if matches!(what, What::Endpoints(_)) { TOKEN } else { 0 };
         missing.insert(number);
-        send(&requests, Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
+        send(&requests, Payload::Subscribe(Subscribe { number, what: Some(what), by })).await?;
     }
     if let Some(subscriber) = &subscriber {
         subscriber.set_expiry(SystemClock.now().plus(SUBSCRIBER_TTL));

@@ -2,7 +2,7 @@
 //! loopback. The products take turns, so that only one runs at a time and a drift in speed affects all of them.
 
 mod chart;
-mod consul;
+pub(crate) mod consul;
 mod rotation;
 mod spire;
 mod spire_messages;
@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// The size of a cluster. SPIRE and step-ca run as one server, because they have no replication of their own.
-const SERVERS: usize = 3;
+pub(crate) const SERVERS: usize = 3;
 /// The pause between forming a cluster and measuring its idle cost.
 const SETTLE: Duration = Duration::from_secs(2);
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ pub(crate) struct PeersArguments {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Product {
+pub(crate) enum Product {
     Carrack,
     Vault,
     Bao,
@@ -199,7 +199,7 @@ fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>>
 }
 
 /// Returns a product's name with the version that its program reports.
-fn read_title(product: Product, program: &Path) -> anyhow::Result<String> {
+pub(crate) fn read_title(product: Product, program: &Path) -> anyhow::Result<String> {
     let output = run_program(program, &[if product == Product::Spire { "--version" } else { "version" }])?;
     let output = String::from_utf8([output.stdout, output.stderr].concat())?;
 

@@ -76,7 +76,8 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir()?;
     let socket = directory.path().join("agent.sock");
-    let agent = started_agent(&cluster, directory.path(), &socket);
+    let agent = start_socket_agent(&cluster, "n1", directory.path(), &socket);
+    allow_api_to_web(&cluster);
     let sink = Sink::start(&[])?;
 
     let mut measured = Vec::new();
@@ -116,21 +117,23 @@ fn seconds(arguments: &ProxyArguments) -> f64 {
     Duration::from_secs(arguments.seconds).as_secs_f64()
 }
 
-fn started_agent(cluster: &Cluster, directory: &Path, socket: &Path) -> Agent {
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
-    let token = manage(&["token", "agent", "--node", "n1", "--format", "json"]).expect_json();
-    let mut agent = Agent::new("n1", directory);
+pub(crate) fn start_socket_agent(cluster: &Cluster, node: &str, directory: &Path, socket: &Path) -> Agent {
+    let mut agent = Agent::new(node, directory);
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
-    agent.start(token["Token"].as_str());
+    agent.start(Some(&cluster.agent_token(node)));
     agent.wait_until_ready();
+    agent
+}
 
+/// Gives this user's processes the identities `api` and `web`, and allows `api` to connect to `web`.
+pub(crate) fn allow_api_to_web(cluster: &Cluster) {
+    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
     let selector = format!("unix.uid == {}", getuid().as_raw());
     for service in ["web", "api"] {
         let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
         manage(&[&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat()).expect_output();
     }
     manage(&["intention", "create", "--allow", "api", "web"]).expect_output();
-    agent
 }
 
 fn id_of(cluster: &Cluster, service: &str) -> anyhow::Result<String> {
@@ -188,14 +191,14 @@ fn others(
 }
 
 /// A TCP server that counts and discards the bytes that it receives.
-struct Sink {
-    address: SocketAddr,
+pub(crate) struct Sink {
+    pub(crate) address: SocketAddr,
     bytes: Arc<AtomicU64>,
 }
 
 impl Sink {
     /// The server first sends `greeting` on each connection.
-    fn start(greeting: &'static [u8]) -> anyhow::Result<Self> {
+    pub(crate) fn start(greeting: &'static [u8]) -> anyhow::Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?;
         let bytes = Arc::<AtomicU64>::default();

@@ -1,6 +1,6 @@
 //! Starts Consul servers with ACLs and the built-in P-256 CA, without limits on the signing rate or on connections.
 
-use std::path::Path;
+use std::{net::SocketAddr, path::Path};
 
 use anyhow::{Context, Error, ensure};
 use carrack_tests::{http::Http, ports::free_address, processes::ServerProcesses};
@@ -9,7 +9,18 @@ use serde_json::json;
 use super::{Deployment, NEW_KEY, SERVERS};
 use crate::issuing::{Workload, create_tokens, leaf_requests, put, text};
 
-pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
+/// The running servers of a Consul datacenter.
+pub(crate) struct ConsulCluster {
+    pub(crate) processes: ServerProcesses,
+    /// The leader's address is first.
+    pub(crate) http: [SocketAddr; SERVERS],
+    pub(crate) gossip: [SocketAddr; SERVERS],
+    pub(crate) management_token: String,
+    /// Tokens with write access to every service.
+    service_tokens: Vec<String>,
+}
+
+pub(crate) fn form_cluster(program: &Path) -> anyhow::Result<ConsulCluster> {
     let mut servers = ServerProcesses::new()?;
     let [mut http, gossip, raft] = [(); 3].map(|()| [(); SERVERS].map(|()| free_address()));
     for number in 0..SERVERS {
@@ -57,10 +68,17 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
     let leader = operator.read("/v1/status/leader").map_err(Error::msg)?;
     http.swap(0, raft.iter().position(|address| leader == address.to_string()).context("Consul has no leader")?);
 
+    Ok(ConsulCluster { processes: servers, http, gossip, management_token: management, service_tokens: tokens })
+}
+
+pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
+    let ConsulCluster { processes, http, management_token, service_tokens, .. } = form_cluster(program)?;
+    let workload = Workload { addresses: http.into(), requests: leaf_requests(service_tokens) };
+
     Ok(Deployment {
-        processes: servers.ids(),
-        loads: vec![(NEW_KEY, Box::new(Workload { addresses: http.into(), requests: leaf_requests(tokens) }))],
-        rotation_clients: Some(http.map(|address| Http::new(address).with_token(&management)).into()),
-        _servers: Box::new(servers),
+        processes: processes.ids(),
+        loads: vec![(NEW_KEY, Box::new(workload))],
+        rotation_clients: Some(http.map(|address| Http::new(address).with_token(&management_token)).into()),
+        _servers: Box::new(processes),
     })
 }
