@@ -7,6 +7,7 @@ mod acme;
 mod agents;
 mod authorize;
 mod backup;
+mod catalog;
 mod client;
 mod crls;
 mod figures;
@@ -76,6 +77,8 @@ enum Benchmark {
     Rotation(rotation::RotationArguments),
     /// Throughput of `carrack proxy`, HAProxy and nginx, and the authorization rate at the agent's socket
     Proxy(proxy::ProxyArguments),
+    /// Time until a proxy follows a registration, beside Consul; issuing during health changes; memory per instance
+    Catalog(catalog::CatalogArguments),
     /// Agent memory per cached service, and server memory per blocking query
     Memory(memory::MemoryArguments),
     /// Time to save, restore and recover a large datacenter, and the latency of issuing during a save
@@ -102,6 +105,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Crls(arguments) => crls::run(&arguments),
         Benchmark::Rotation(arguments) => rotation::run(&arguments),
         Benchmark::Proxy(arguments) => proxy::run(&arguments),
+        Benchmark::Catalog(arguments) => catalog::run(&arguments),
         Benchmark::Backup(arguments) => backup::run(&arguments),
         Benchmark::Ui(arguments) => ui::run(&arguments),
         Benchmark::Memory(arguments) => memory::run(&arguments),
