@@ -1,9 +1,13 @@
 //! Compares the issuing rate in a quiet catalog with the rate while every agent's health flaps.
 
-use std::{collections::BTreeSet, ops::Range, process, thread, time::Duration};
+use std::{ops::Range, process, thread, time::Duration};
 
-use anyhow::anyhow;
-use carrack_tests::{cluster::Cluster, http::runtime, server::Server};
+use anyhow::{Context, Error, anyhow};
+use carrack_tests::{
+    cluster::Cluster,
+    http::{Http, runtime},
+    server::Server,
+};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -26,6 +30,7 @@ const WARM_UP: Duration = Duration::from_secs(2);
 struct IssuingLoad {
     workload: Workload,
     servers: Vec<u32>,
+    metrics_clients: Vec<Http>,
     duration: Duration,
 }
 
@@ -38,6 +43,7 @@ pub(super) fn measure(
     let load = IssuingLoad {
         workload: Workload::for_cluster(cluster)?,
         servers: cluster.servers.iter().map(Server::process_id).collect(),
+        metrics_clients: cluster.servers.iter().map(Server::client).collect(),
         duration: Duration::from_secs(arguments.seconds.get()),
     };
     cluster.wait_until_caught_up();
@@ -64,18 +70,32 @@ impl IssuingLoad {
     fn measure_rate(&self, condition: &str, add: AddSample<'_>) -> anyhow::Result<f64> {
         thread::sleep(TRANSITION);
 
+        let commands_before = self.catalog_commands()?;
         let servers_before = cpu_seconds(&self.servers)?;
         let generator_before = usage(process::id())?.cpu_seconds;
         let round = self.workload.run(CLIENTS, self.duration)?.require_success()?;
         let servers_cpu = cpu_seconds(&self.servers)? - servers_before;
         let generator_cpu = usage(process::id())?.cpu_seconds - generator_before;
+        let commands = self.catalog_commands()? - commands_before;
 
         let mut add_figure = |figure: &str, value| add(&format!("{condition}: {figure}"), value);
         add_figure("certificates/s", round.rate());
         add_figure("issuing p99, ms", round.latencies.percentile_ms(99));
         add_figure("server CPU per certificate, µs", servers_cpu * 1e6 / round.latencies.count() as f64);
         add_figure("load generator's share of CPU, %", generator_cpu * 100.0 / (generator_cpu + servers_cpu));
+        add_figure("catalog commands/s", commands / round.seconds);
         Ok(round.rate())
+    }
+
+    /// Returns the number of catalog commands that all servers have committed.
+    fn catalog_commands(&self) -> anyhow::Result<f64> {
+        let mut total = 0.0;
+        for client in &self.metrics_clients {
+            let metrics = client.send("GET", "/metrics", None).map_err(Error::msg)?.body;
+            let count = metrics.lines().find_map(|line| line.strip_prefix("carrack_catalog_commands_total "));
+            total += count.context("a server has no metric of catalog commands")?.parse::<f64>()?;
+        }
+        Ok(total)
     }
 
     /// Like [`Self::measure_rate`], while all agents flap. Returns after their last report is committed.
@@ -107,10 +127,8 @@ async fn flap_all(reporters: &mut [Reporter], end: Instant) -> anyhow::Result<Ve
 fn add_churn(mut reports: Vec<AcceptedReport>, window: &Range<Instant>, add: AddSample<'_>) {
     reports.retain(|report| window.contains(&report.accepted_at));
     let seconds = (window.end - window.start).as_secs_f64();
-    let revisions: BTreeSet<_> = reports.iter().map(|report| report.revision).collect();
     let latencies = Latencies::new(reports.iter().map(|report| report.accepted_at - report.sent_at).collect());
 
-    add("flapping: catalog commands/s", revisions.len() as f64 / seconds);
     add("flapping: accepted reports/s", latencies.rate(seconds));
     add("flapping: report p50, ms", latencies.percentile_ms(50));
 }

@@ -35,8 +35,6 @@ pub(super) struct Reporter {
 pub(super) struct AcceptedReport {
     pub(super) sent_at: Instant,
     pub(super) accepted_at: Instant,
-    /// All reports in one Raft command have the same revision.
-    pub(super) revision: u64,
 }
 
 impl Reporter {
@@ -94,7 +92,7 @@ impl Reporter {
             ensure!(self.catalog_revision > previous_revision, "a change of health did not change the catalog");
 
             let accepted_at = Instant::now();
-            accepted.push(AcceptedReport { sent_at, accepted_at, revision: self.catalog_revision });
+            accepted.push(AcceptedReport { sent_at, accepted_at });
             due = accepted_at.max(sent_at + REPORT_INTERVAL);
         }
 
