@@ -125,7 +125,7 @@ impl Drop for BackgroundCommand {
 
 fn expect_startup_summary(output: &str) {
     assert!(output.contains("Running 2 datacenters with 1 server and an agent each."), "{output}");
-    assert!(output.lines().count() < 28 && output.contains("The service api in dc2 has connected to web"), "{output}");
+    assert!(output.lines().count() < 30 && output.contains("The service api in dc2 has connected to web"), "{output}");
 }
 
 /// Runs the two suggested proxies on free ports, and connects through them.
@@ -163,6 +163,9 @@ fn the_suggested_commands_work_and_a_restart_keeps_changes() {
     let offset = free_offset(&PORTS);
     let dev = Dev::start(directory.path(), offset);
     expect_startup_summary(&dev.output());
+
+    let rules = dev.carrack(&["acl", "binding-rule", "list", "--field", "ID"]);
+    assert_eq!(rules.trim(), "", "the demo left binding rules, which would affect the user's programs");
 
     // Skip the suggested `ca rotate`, which has its own test. The shell's `PATH` does not include the carrack binary.
     let commands = [dev.lines("source "), dev.lines("carrack ")].concat();

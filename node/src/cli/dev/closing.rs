@@ -39,6 +39,10 @@ impl Dev {
         };
         let directory = self.absolute()?;
         let environment = shell_quote(&directory.join(ENVIRONMENT).display().to_string());
+        let grant = format!(
+            "carrack acl binding-rule create --method unix --selector 'unix.uid == {}' --bind-type service --bind-name",
+            rustix::process::geteuid().as_raw()
+        );
 
         let text = format!(
             "
@@ -60,6 +64,8 @@ In a second terminal:
 
 To register your program on port 8080 as {SERVICE}, and reach it by name on port 9000:
 
+  {grant} {SERVICE}
+  {grant} {CALLER}
   carrack proxy --service {SERVICE} --listen 127.0.0.1:8443 --to localhost:8080 --register &
   carrack proxy --service {CALLER} --upstream {SERVICE}=127.0.0.1:9000 &
   carrack service list {SERVICE}             # its instances and their health

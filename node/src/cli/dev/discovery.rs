@@ -1,5 +1,5 @@
 //! The second part of the demo, in the first datacenter. One proxy registers the sample service, and another connects
-//! to it by name. Both then stop, so that the user's own instance receives every connection.
+//! to it by name. The demo leaves no instance, agent or binding rule that could affect the user's own programs.
 
 use std::{
     fs, io,
@@ -8,7 +8,10 @@ use std::{
 };
 
 use carrack_authority::{catalog::EndpointHealth, spiffe::Name};
-use carrack_client::{acl::BindingRuleRequest, endpoints::CREATE_BINDING_RULE};
+use carrack_client::{
+    acl::BindingRuleRequest,
+    endpoints::{CREATE_BINDING_RULE, DELETE_BINDING_RULE},
+};
 use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
 use carrack_server::service::login::unix::UNIX;
 use tokio::{
@@ -22,7 +25,7 @@ use super::{
     formation::{AgentLayout, Datacenter, POLL_INTERVAL, wait_until},
     layout::Dev,
 };
-use crate::cli::error::CliError;
+use crate::cli::{client::Client, error::CliError};
 
 /// The node name of the demo's own agent. When it leaves, the servers delete the proxies' token and release their
 /// certificates, which later rotations would otherwise report as not renewed.
@@ -38,7 +41,8 @@ impl Dev {
         token: &str,
         progress: &mut dyn Progress,
     ) -> Result<(), DevError> {
-        self.grant_identities_to_proxies(datacenter, token).await?;
+        let client = self.client(datacenter.position, Some(token))?;
+        let rule_ids = grant_sample_identities(&client).await?;
 
         let name = &datacenter.name;
         let data_dir = self.directory.join(name.as_str()).join(DEMO_NODE);
@@ -57,29 +61,30 @@ impl Dev {
         wait_for_deregistration(datacenter).await?;
         agent.stop().await;
         agent.leave().await;
+
+        for id in rule_ids {
+            client.send(DELETE_BINDING_RULE.request().variable(&id)).await?;
+        }
         fs::remove_dir_all(&data_dir).map_err(|source| DevError::File { path: data_dir, source })
     }
+}
 
-    /// Lets the user's `carrack proxy` act as either sample service. The rules exclude other programs, because most
-    /// Workload API clients cannot choose between two identities.
-    async fn grant_identities_to_proxies(&self, datacenter: &Datacenter, token: &str) -> Result<(), DevError> {
-        let program = std::env::current_exe().map_err(DevError::Discovery)?;
-        let selector = proxy_selector(rustix::process::geteuid().as_raw(), &program.to_string_lossy());
-        let client = self.client(datacenter.position, Some(token))?;
+/// Lets the proxies on the demo's agent act as either sample service. Returns the IDs of the binding rules.
+async fn grant_sample_identities(client: &Client) -> Result<Vec<String>, DevError> {
+    let uid = rustix::process::geteuid().as_raw();
+    let mut rule_ids = Vec::new();
 
-        for service in [SERVICE, CALLER] {
-            let rule = BindingRuleRequest {
-                auth_method: Some(UNIX.into()),
-                bind_type: "service".into(),
-                bind_name: Some(service.into()),
-                description: "created by `carrack dev` for `carrack proxy`".into(),
-                selector: selector.clone(),
-                ..BindingRuleRequest::default()
-            };
-            client.send(CREATE_BINDING_RULE.with_body(&rule)).await?;
-        }
-        Ok(())
+    for service in [SERVICE, CALLER] {
+        let rule = BindingRuleRequest {
+            auth_method: Some(UNIX.into()),
+            bind_type: "service".into(),
+            bind_name: Some(service.into()),
+            selector: format!("unix.uid == {uid} and node.name == {DEMO_NODE}"),
+            ..BindingRuleRequest::default()
+        };
+        rule_ids.push(client.send(CREATE_BINDING_RULE.with_body(&rule)).await?.value.id);
     }
+    Ok(rule_ids)
 }
 
 async fn connect_by_name(datacenter: &Datacenter, socket: &Path, application: SocketAddr) -> Result<(), DevError> {
@@ -107,13 +112,6 @@ fn proxy_options(socket: &Path, service: &str) -> ProxyOptions {
         upstreams: Vec::new(),
         socket: socket.to_owned(),
     }
-}
-
-/// Returns a selector for the processes of `program` that `uid` runs. A proxy blocks debuggers, so its path is empty
-/// unless the agent runs as root.
-fn proxy_selector(uid: u32, program: &str) -> String {
-    let quoted_program = serde_json::Value::from(program);
-    format!(r#"unix.uid == {uid} and (unix.path == "" or unix.path == {quoted_program})"#)
 }
 
 fn sample_name(service: &str) -> Name {
@@ -187,16 +185,4 @@ async fn wait_for_greeting(address: SocketAddr) -> io::Result<()> {
 async fn read_greeting(address: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.read_exact(&mut [0; GREETING.len()]).await.map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use carrack_base::expression::Expression;
-
-    use super::*;
-
-    #[test]
-    fn the_selector_quotes_the_path_of_the_program() {
-        assert!(Expression::parse(&proxy_selector(1000, r#"/home/zoë/a "b" \c/carrack"#)).is_ok());
-    }
 }

@@ -158,6 +158,7 @@ impl Dev {
             has_short_chains: false,
             servers: servers.iter().map(HostPort::to_string).collect(),
             advertise_address: None,
+            check_networks: Default::default(),
             join,
         };
         let started =
