@@ -37,7 +37,7 @@ impl Proxy {
     pub fn start(name: &str, socket: &Path, arguments: &[&str]) -> Self {
         let command = Carrack::new([&["proxy", "--service", name], arguments].concat());
         let command = command.env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", socket.display()));
-        Self::spawn(command, socket.with_file_name(format!("{name}.log")))
+        Self::spawn(command, socket.with_file_name(format!("{}.log", name.replace('/', "-"))))
     }
 
     /// Starts `carrack gateway` with the route file `routes`, and waits until it listens.
