@@ -1,7 +1,13 @@
-//! The responses of carrack's own routes for the service catalog.
+//! The responses of the service catalog's routes. This file has carrack's own, and the submodules have Consul's.
+
+mod check;
+mod entries;
+mod service;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+pub use self::{check::*, entries::*, service::*};
 
 /// A registered service, with the number of its instances in each state of health.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]

@@ -1,7 +1,10 @@
 //! The routes for the service catalog.
 
-use super::BLOCKING;
-use crate::{catalog::*, endpoint::endpoints};
+use super::{BLOCKING, INDEX, WAIT, flag, text};
+use crate::{Parameter, catalog::*, endpoint::endpoints};
+
+const TAG: Parameter = text("tag", "Selects the instances with this tag. If it is repeated, they must have every tag.");
+const PASSING: Parameter = flag("passing", "Selects the instances whose checks all pass, including `serfHealth`.");
 
 endpoints! {
     tag: "catalog";
@@ -11,4 +14,28 @@ endpoints! {
     LIST_SERVICES: GET "/v1/carrack/services" () -> Vec<ServiceSummary>, BLOCKING;
     /// Lists the instances of a service. It omits those for which the token lacks `service:read` or `node:read`.
     LIST_SERVICE_INSTANCES: GET "/v1/carrack/services/{name}" () -> Vec<InstanceSummary>, BLOCKING;
+
+    /// Lists the registered services with their tags.
+    LIST_CATALOG_SERVICES: GET "/v1/catalog/services" () -> TagsByService, BLOCKING;
+    /// Lists the instances of a service, regardless of their health.
+    LIST_CATALOG_INSTANCES: GET "/v1/catalog/service/{name}" () -> Vec<CatalogEntry>, [TAG, INDEX, WAIT];
+    /// Lists the instances that accept mTLS for a service, regardless of their health.
+    LIST_CATALOG_MESH_INSTANCES: GET "/v1/catalog/connect/{name}" () -> Vec<CatalogEntry>, [TAG, INDEX, WAIT];
+    /// Lists the nodes that have instances.
+    LIST_CATALOG_NODES: GET "/v1/catalog/nodes" () -> Vec<NodeEntry>, BLOCKING;
+    /// Returns a node with its instances by ID, or `null` if it is not in the catalog.
+    READ_CATALOG_NODE: GET "/v1/catalog/node/{name}" () -> Option<NodeServiceMap>, BLOCKING;
+    /// Returns a node with a list of its instances.
+    LIST_NODE_INSTANCES: GET "/v1/catalog/node-services/{name}" () -> NodeServiceList, BLOCKING;
+
+    /// Lists the instances of a service with their health checks.
+    LIST_SERVICE_HEALTH: GET "/v1/health/service/{name}" () -> Vec<HealthEntry>, [PASSING, TAG, INDEX, WAIT];
+    /// Lists the instances that accept mTLS for a service, with their health checks.
+    LIST_MESH_HEALTH: GET "/v1/health/connect/{name}" () -> Vec<HealthEntry>, [PASSING, TAG, INDEX, WAIT];
+    /// Lists the health checks of a service's instances.
+    LIST_SERVICE_CHECKS: GET "/v1/health/checks/{name}" () -> Vec<HealthCheck>, BLOCKING;
+    /// Lists the health checks of a node and of its instances.
+    LIST_NODE_CHECKS: GET "/v1/health/node/{name}" () -> Vec<HealthCheck>, BLOCKING;
+    /// Lists the health checks in a state: `passing`, `warning`, `critical` or `any`.
+    LIST_CHECKS_IN_STATE: GET "/v1/health/state/{state}" () -> Vec<HealthCheck>, BLOCKING;
 }
