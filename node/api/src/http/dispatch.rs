@@ -1,7 +1,11 @@
 //! Dispatches HTTP requests. It checks the peer address, the method and the token, in that order, then reads the body
 //! and calls the route's handler. This is the only place where errors are logged and converted to responses.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
 
 use axum::{
     RequestExt,
@@ -500,7 +504,8 @@ async fn admit_caller(
     };
 
     let may_be_new = parameters.secret.as_ref().is_some_and(|secret| secret.digest().is_some());
-    if !may_be_new || parameters.consistency == Consistency::Stale {
+    let must_catch_up = route.needs_catch_up && !api_state.context.has_caught_up.load(Ordering::Acquire);
+    if !may_be_new || (parameters.consistency == Consistency::Stale && !must_catch_up) {
         return Err(refusal);
     }
 

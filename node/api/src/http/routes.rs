@@ -30,7 +30,8 @@ use super::{
         acme_credentials, configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, parties,
         recovery_key, revoked_issuers, root_export, roots, rotation, sign, trust_bundles,
     },
-    catalog, embedded_agent, import,
+    catalog::{self, fields},
+    embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
     login,
     login::{auth_methods, binding_rules},
@@ -310,6 +311,20 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&DELETE_CONFIG_ENTRY, IntentionWrite, config_entries::delete)
             .audited("intention.delete")
             .writes(Table::Intentions),
+        // Consul API: the service catalog. The handlers omit the entries that the caller may not read.
+        route(&LIST_CATALOG_SERVICES, AnyToken, catalog::services::list).reads_catalog(fields::CATALOG_ENTRY),
+        route(&LIST_CATALOG_INSTANCES, AnyToken, catalog::services::list_instances)
+            .reads_catalog(fields::CATALOG_ENTRY),
+        route(&LIST_CATALOG_MESH_INSTANCES, AnyToken, catalog::services::list_mesh_instances)
+            .reads_catalog(fields::CATALOG_ENTRY),
+        route(&LIST_CATALOG_NODES, AnyToken, catalog::nodes::list).reads_catalog(fields::NODE).any_namespace(),
+        route(&READ_CATALOG_NODE, AnyToken, catalog::nodes::read).reads_catalog(fields::SERVICE),
+        route(&LIST_NODE_INSTANCES, AnyToken, catalog::nodes::list_instances).reads_catalog(fields::SERVICE),
+        route(&LIST_SERVICE_HEALTH, AnyToken, catalog::health::list_instances).reads_catalog(fields::HEALTH_ENTRY),
+        route(&LIST_MESH_HEALTH, AnyToken, catalog::health::list_mesh_instances).reads_catalog(fields::HEALTH_ENTRY),
+        route(&LIST_SERVICE_CHECKS, AnyToken, catalog::health::list_service_checks).reads_catalog(fields::CHECK),
+        route(&LIST_NODE_CHECKS, AnyToken, catalog::health::list_node_checks).reads_catalog(fields::CHECK),
+        route(&LIST_CHECKS_IN_STATE, AnyToken, catalog::health::list_checks_in_state).reads_catalog(fields::CHECK),
         // Consul API: cluster status and membership.
         route(&READ_LEADER, Public, raft::leader).any_namespace(),
         route(&LIST_PEERS, Public, raft::peers).any_namespace(),
@@ -477,8 +492,8 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .writes(Table::Policies)
             .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
         route(&DELETE_BUNDLE, OperatorWrite, trust_bundles::delete).audited("bundle.delete").writes(Table::Policies),
-        route(&LIST_SERVICES, AnyToken, catalog::list_services).scoped(),
-        route(&LIST_SERVICE_INSTANCES, AnyToken, catalog::list_instances).scoped(),
+        route(&LIST_SERVICES, AnyToken, catalog::summaries::list_services).reads_catalog(&[]),
+        route(&LIST_SERVICE_INSTANCES, AnyToken, catalog::summaries::list_instances).reads_catalog(&[]),
         route(&LIST_EDGES, OperatorRead, traffic::list).scoped().lists(traffic::ROWS),
         route(&READ_ISSUANCE_LOG, OperatorRead, issuance_log::read),
         route(&LIST_AUDIT_SERVERS, AuditRead, audit::servers).any_namespace(),

@@ -18,8 +18,8 @@ use tokio::{
 };
 
 use super::{
-    acl::token_list_cache::TokenListCache, forwarding::permits::ForwardingLimits, operator::ui_sign_in::SignInLinks,
-    request::authorization::AuthorizationContext, routes::Route,
+    acl::token_list_cache::TokenListCache, catalog::budget::ReadBudget, forwarding::permits::ForwardingLimits,
+    operator::ui_sign_in::SignInLinks, request::authorization::AuthorizationContext, routes::Route,
 };
 
 /// Maximum number of concurrent blocking queries without a token. Anyone can send these.
@@ -60,6 +60,7 @@ pub struct ApiState {
     pub(crate) anonymous_waiting: Semaphore,
     pub(crate) anonymous_reads: Semaphore,
     pub(crate) token_lists: TokenListCache,
+    pub(crate) catalog_reads: ReadBudget,
     pub(crate) forwarding: ForwardingLimits,
     pub(crate) problems_counted_at: Mutex<Option<Instant>>,
     pub(crate) sign_in_links: SignInLinks,
@@ -78,6 +79,7 @@ impl ApiState {
             problems_counted_at: Mutex::default(),
             sign_in_links: SignInLinks::default(),
             token_lists: TokenListCache::default(),
+            catalog_reads: ReadBudget::default(),
             forwarding: ForwardingLimits::default(),
         })
     }

@@ -4,13 +4,13 @@ use super::error::HttpError;
 
 /// Unsupported path prefixes, each with a description of the feature and any alternative. The first match is reported.
 pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
-    ("/v1/agent/service", "the service catalog"),
-    ("/v1/agent/check", "health checks"),
-    ("/v1/agent/health", "health checks"),
+    ("/v1/agent/service", "this service route at this address; register and read local services on an agent"),
+    ("/v1/agent/check", "this check route at this address; register a check with its service, on an agent"),
+    ("/v1/agent/health", "this health route; use /v1/health/service/<service>"),
     ("/v1/agent/join", "gossip membership; servers join with `carrack server --join`"),
     ("/v1/agent", "this part of Consul's agent API"),
-    ("/v1/catalog", "the service catalog"),
-    ("/v1/health", "health checks"),
+    ("/v1/catalog", "this part of the service catalog; register and deregister services on an agent"),
+    ("/v1/health", "this part of Consul's health API"),
     ("/v1/kv", "the key/value store"),
     ("/v1/txn", "transactions on the key/value store"),
     ("/v1/session", "sessions and locks"),
@@ -59,8 +59,8 @@ mod tests {
     fn error_for_an_unsupported_route_names_the_feature() {
         for (path, feature) in [
             ("/v1/kv/a/b", "the key/value store"),
-            ("/v1/catalog/services", "the service catalog"),
-            ("/v1/agent/services", "the service catalog"),
+            ("/v1/catalog/register", "the service catalog"),
+            ("/v1/agent/services", "on an agent"),
             ("/v1/config/proxy-defaults/global", "config entries of kinds other than service-intentions"),
             ("/v1/session/create", "sessions and locks"),
             ("/v1/pki_int/roles/web", "Vault's PKI"),

@@ -1,9 +1,10 @@
 //! Decides which instances of the service catalog a caller may read. Every HTTP read of the catalog goes through a
 //! [`CatalogReader`].
 
+pub mod entries;
 pub mod summary;
 
-use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use carrack_authority::{
     State,
@@ -19,24 +20,42 @@ pub struct VisibleInstance<'a> {
     pub node: &'a CatalogNode,
 }
 
+/// Which instances a service name selects.
+#[derive(Clone, Copy, Debug)]
+pub enum Lookup {
+    /// The instances that are registered under the name.
+    ByName,
+    /// The instances that accept mTLS for the service.
+    InMesh,
+}
+
 /// One caller's view of the catalog. An instance needs `service:read` on its service and `node:read` on its node.
 pub struct CatalogReader<'a> {
     state: &'a State,
     authorizer: Authorizer,
-    is_filtered: Cell<bool>,
+    is_filtered: AtomicBool,
 }
 
 impl<'a> CatalogReader<'a> {
     pub fn new(state: &'a State, token: &Token) -> Self {
-        Self { state, authorizer: state.authorizer(token), is_filtered: Cell::new(false) }
+        Self { state, authorizer: state.authorizer(token), is_filtered: AtomicBool::new(false) }
     }
 
     /// Returns the instances in one namespace, or in all of them.
     pub fn in_namespace(&self, namespace: Option<&Name>) -> Vec<VisibleInstance<'a>> {
-        let is_requested = |stored: &&StoredInstance| {
-            namespace.is_none_or(|namespace| namespace.as_str() == stored.instance.definition.service.namespace())
-        };
-        self.select_visible(self.state.catalog().instances().filter(is_requested))
+        self.select_visible(self.state.catalog().instances().filter(|stored| is_in_namespace(stored, namespace)))
+    }
+
+    /// Returns a node's instances in one namespace, or in all of them.
+    pub fn on_node(&self, node: &Name, namespace: Option<&Name>) -> Vec<VisibleInstance<'a>> {
+        self.select_visible(self.state.catalog().on_node(node).filter(|stored| is_in_namespace(stored, namespace)))
+    }
+
+    pub fn find(&self, service: &'a Name, lookup: Lookup) -> Vec<VisibleInstance<'a>> {
+        match lookup {
+            Lookup::ByName => self.of_service(service),
+            Lookup::InMesh => self.in_mesh(service),
+        }
     }
 
     /// Returns the instances that are registered under the name `service`.
@@ -49,19 +68,27 @@ impl<'a> CatalogReader<'a> {
         self.select_visible(self.state.catalog().in_mesh(service))
     }
 
-    /// Returns whether a read has omitted an instance because the caller lacks `node:read`. Instances of unreadable
+    /// Returns the nodes on which the caller has `node:read`, sorted by name.
+    pub fn nodes(&self) -> Vec<&'a CatalogNode> {
+        self.state.catalog().nodes().filter(|node| self.admit_node(&node.name)).collect()
+    }
+
+    /// Returns a node, unless it has no instances or the caller lacks `node:read`.
+    pub fn node(&self, name: &Name) -> Option<&'a CatalogNode> {
+        self.state.catalog().node(name).filter(|_| self.admit_node(name))
+    }
+
+    /// Returns whether a read has omitted an entry because the caller lacks `node:read`. Instances of unreadable
     /// services do not count, because that would reveal which names another tenant has registered.
     pub fn is_filtered(&self) -> bool {
-        self.is_filtered.get()
+        self.is_filtered.load(Ordering::Relaxed)
     }
 
     fn select_visible(&self, instances: impl Iterator<Item = &'a StoredInstance>) -> Vec<VisibleInstance<'a>> {
         let mut visible = Vec::new();
 
         for stored in instances.filter(|stored| self.may_read_service(stored)) {
-            if !self.authorizer.node_read(&stored.node) {
-                self.is_filtered.set(true);
-            } else if let Some(node) = self.state.catalog().node(&stored.node) {
+            if let Some(node) = self.node(&stored.node) {
                 visible.push(VisibleInstance { stored, node });
             }
         }
@@ -69,11 +96,22 @@ impl<'a> CatalogReader<'a> {
         visible
     }
 
+    /// Returns whether the caller may read a node, and records the omission if not.
+    fn admit_node(&self, name: &Name) -> bool {
+        let is_readable = self.authorizer.node_read(name);
+        self.is_filtered.fetch_or(!is_readable, Ordering::Relaxed);
+        is_readable
+    }
+
     /// A proxy reveals the address and health of its destination, so it needs the same permission as a subscription to
     /// that service.
     fn may_read_service(&self, stored: &StoredInstance) -> bool {
         self.authorizer.service_read(represented_service(stored))
     }
+}
+
+fn is_in_namespace(stored: &StoredInstance, namespace: Option<&Name>) -> bool {
+    namespace.is_none_or(|namespace| namespace.as_str() == stored.instance.definition.service.namespace())
 }
 
 /// Returns the destination of a proxy, or the own service of any other instance.

@@ -17,7 +17,7 @@ use carrack_client::{Operation, warning::Warning};
 use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use carrack_server::{
     audit::trail::{AuditAction, RequestTrail},
-    service::{pattern_warnings, status::readiness::superseded_problem},
+    service::{catalog::CatalogReader, pattern_warnings, status::readiness::superseded_problem},
 };
 use futures::future::{BoxFuture, select_all};
 use serde::Serialize;
@@ -38,7 +38,7 @@ use crate::http::{
 };
 
 /// How long a linearizable read waits for the leader's confirmation. Matches Consul's `rpc_hold_timeout`.
-const READ_TIMEOUT: Duration = Duration::from_secs(7);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a write waits for its outcome. Matches Consul's `rpc_hold_timeout`.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 
@@ -105,6 +105,8 @@ pub struct Route {
     pub is_vault_api: bool,
     /// Whether the route's permission check ignores `acl.token_staleness_max`.
     pub accepts_stale_token: bool,
+    /// Whether even a stale read waits until this server has caught up with the leader after its start.
+    pub needs_catch_up: bool,
     /// What the audit log records about requests to the route.
     pub audit: AuditAction,
     pub handler: BoxedHandler,
@@ -144,6 +146,11 @@ impl StateView {
     /// Returns the caller's token, or an error if the caller is anonymous.
     pub fn token(&self) -> Result<&Arc<Token>, HttpError> {
         self.caller.token()
+    }
+
+    /// Returns the part of the service catalog that the caller may read.
+    pub(crate) fn catalog_reader(&self) -> Result<CatalogReader<'_>, HttpError> {
+        Ok(CatalogReader::new(self.state(), self.token()?))
     }
 
     /// Returns whether this request may read (or write, if `is_write`) the tokens, policies and roles of a namespace.
@@ -261,6 +268,11 @@ impl RequestContext {
             PathVariable::Destination(destination) => Ok(destination),
             _ => Err(HttpError::Internal("the request path does not name an intention destination".into())),
         }
+    }
+
+    /// Returns the name of this server's datacenter.
+    pub(crate) fn datacenter(&self) -> &Name {
+        &self.api_state.context.identity.datacenter
     }
 
     /// Returns the current cluster time.
@@ -475,7 +487,7 @@ impl RequestContext {
     }
 
     /// Returns the warnings about patterns in the route's query parameters.
-    fn query_warnings(&self) -> Vec<Warning> {
+    pub(crate) fn query_warnings(&self) -> Vec<Warning> {
         let mut warnings = self.parameters.filter().map(pattern_warnings::for_filter).unwrap_or_default();
 
         for parameter in self.route.operation.parameters {

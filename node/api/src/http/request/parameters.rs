@@ -13,6 +13,7 @@ use carrack_authority::{acl::token::secret_digest, id::Digest, redacted::Redacte
 use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
 use carrack_ports::Entropy;
 use carrack_server::{federation::forwarding::AttestedCaller, service::parse_uuid};
+use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
@@ -41,7 +42,7 @@ pub const NAMESPACE: HeaderName = HeaderName::from_static("x-consul-namespace");
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// The query parameters that may be repeated with different values, as in Consul.
-const MULTI_VALUE_PARAMETERS: [&str; 3] = ["header", "name", "node-meta"];
+const MULTI_VALUE_PARAMETERS: [&str; 4] = ["header", "name", "node-meta", "tag"];
 /// Wildcard in a filterable field's name that matches any client-defined key. The notation is from Consul's
 /// documentation.
 const ANY_NAME: &str = "<any>";
@@ -317,6 +318,14 @@ impl Parameters {
     /// Returns whether the request has a filter expression.
     pub const fn has_filter(&self) -> bool {
         self.filter.is_some()
+    }
+
+    /// Returns whether one row matches the filter, if there is one. An omitted field counts as the empty string.
+    pub fn matches_filter(&self, row: &impl Serialize) -> Result<bool, HttpError> {
+        let Some(filter) = &self.filter else { return Ok(true) };
+
+        let row = serde_json::to_value(row).map_err(|error| HttpError::Internal(error.to_string()))?;
+        Ok(filter.matches(&row))
     }
 
     /// Removes the rows of a list response that do not match the filter. `fields` lists the rows' filterable fields.

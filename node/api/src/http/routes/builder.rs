@@ -54,6 +54,7 @@ pub(super) fn route<B, R, A>(
         rows: &[],
         is_vault_api: false,
         accepts_stale_token: false,
+        needs_catch_up: false,
         audit: AuditAction::READ,
         handler: handler.boxed(),
     }
@@ -142,6 +143,12 @@ impl Route {
     pub(super) fn lists(mut self, rows: &'static [&'static str]) -> Self {
         self.rows = rows;
         self
+    }
+
+    /// Marks the route as a namespaced read of the service catalog, whose rows can be filtered on these fields.
+    pub(super) fn reads_catalog(mut self, rows: &'static [&'static str]) -> Self {
+        self.needs_catch_up = true;
+        self.scoped().lists(rows)
     }
 
     /// Marks the route as part of the Vault-compatible API.
