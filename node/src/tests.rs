@@ -8,6 +8,7 @@ mod agent;
 mod ca;
 mod ca_rotation;
 mod carrack_api;
+mod catalog;
 mod consul_api;
 mod datacenter;
 mod expected_hash;

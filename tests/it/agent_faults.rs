@@ -96,7 +96,7 @@ fn send_bad_requests(agent: &Agent, token: &str) {
         ("GET /v1/agent/connect/ca/roots?wait=soon", 400),
         ("GET /v1/agent/connect/ca/roots?dc=dc2", 400),
         ("DELETE /v1/agent/self", 405),
-        ("GET /v1/catalog/services", 501),
+        ("PUT /v1/catalog/register", 501),
         ("GET /v1/nothing", 404),
     ] {
         let (found, response) = send(line, b"");

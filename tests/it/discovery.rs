@@ -1,5 +1,7 @@
 //! Service discovery: proxies register their services in the catalog, and connect to their upstreams by name.
 
+mod agent_routes;
+mod catalog_routes;
 mod identities;
 mod instances;
 mod outages;

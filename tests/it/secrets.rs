@@ -295,7 +295,7 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
         let path = route.path.replace("/namespace/{name}", "/namespace/team-a");
         let path = path.replace("/dns-delegation/{name}", "/dns-delegation/team-a").replace("{mount}", "pki");
         let path = path.replace("/templated-policy/name/{name}", "/templated-policy/name/builtin/{name}");
-        let path = path.replace("/builtin/{name}", "/builtin/service");
+        let path = path.replace("/builtin/{name}", "/builtin/service").replace("{state}", "any");
         let path = path.replace("/confirmation/{name}", "/confirmation/halt").replace("{server}", "b");
         let path = path.replace("{accessor}", accessor).replace("{name}", "global-management");
         let path = path.replace("/intentions/{id}", &format!("/intentions/{id}"));

@@ -38,6 +38,7 @@ fn request(route: &Route) -> Option<(String, String)> {
     let path = ["{member}", "{server}", "{datacenter}", "{node}", "{mount}"]
         .iter()
         .fold(path, |path, part| path.replace(part, "absent"));
+    let path = path.replace("{state}", "any");
 
     let deny = json!({ "Action": "deny", "SourceName": "api", "DestinationName": "web" }).to_string();
     let question = json!({ "Target": "web", "ClientCertURI": "spiffe://test.carrack/ns/default/dc/dc1/svc/api" });

@@ -19,7 +19,7 @@ use super::{
 pub(super) fn concrete(route: &Route) -> String {
     let path =
         route.path.replace("{service}", "web").replace("{name}", "global-management").replace("{member}", "absent");
-    let path = path.replace("{mount}", "pki");
+    let path = path.replace("{mount}", "pki").replace("{state}", "any");
     path.replace("{accessor}", "11111111-2222-3333-4444-555555555555")
         .replace("{id}", "11111111-2222-3333-4444-555555555555")
 }
@@ -147,7 +147,7 @@ async fn unknown_paths_wrong_methods_and_unsupported_consul_routes_get_distinct_
     let unknown = datacenter.get("/v1/nothing").expect(404).await;
     assert_eq!((unknown.code(), unknown.reason()), ("not_found", "unknown_route"));
 
-    let catalog = datacenter.get("/v1/catalog/services").managed().expect(501).await;
+    let catalog = datacenter.put("/v1/catalog/register").managed().expect(501).await;
     assert!(catalog.text.contains("the service catalog"), "{}", catalog.text);
     assert_eq!(catalog.header("x-carrack-error-code"), "not_offered");
 

@@ -163,7 +163,7 @@ fn a_wrong_method_gets_405_with_the_allowed_methods() {
         }
     }
 
-    for (path, words) in [("/v1/kv/a", "the key/value store"), ("/v1/catalog/services", "the service catalog")] {
+    for (path, words) in [("/v1/kv/a", "the key/value store"), ("/v1/catalog/register", "the service catalog")] {
         assert_refused(path, &send("GET", path), 501, words);
     }
     assert_refused("an unknown path", &send("GET", "/v2/nothing"), 404, "Invalid URL path");
