@@ -18,6 +18,7 @@ pub mod expression;
 pub mod file_worker;
 pub mod grpc_client;
 pub mod http_date;
+pub mod http_probe;
 pub mod http_proxy;
 pub mod input_file;
 pub mod jitter;

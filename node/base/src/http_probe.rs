@@ -1,0 +1,148 @@
+//! The HTTP client of the agent's health checks. It connects only to the addresses that its caller has approved, so it
+//! never resolves a name, follows a redirect, uses a proxy or reuses a connection.
+
+use std::{
+    future::ready,
+    net::{IpAddr, SocketAddr},
+};
+
+use reqwest::{
+    Client, Url,
+    dns::{Addrs, Name, Resolve, Resolving},
+    header::{CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE},
+    redirect::Policy,
+};
+use tokio::sync::OnceCell;
+
+use crate::{address::without_brackets, config::HostPort};
+
+tokio::task_local! {
+    /// The addresses of the current request. reqwest has one resolver per client, and a client is too costly to build
+    /// for each request, because it loads the system's roots.
+    static APPROVED_ADDRESSES: Vec<SocketAddr>;
+}
+
+/// The reason why a probe has no status code. Messages omit the URL and the headers, which may contain secrets.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpProbeError {
+    #[error("the URL is not a valid http or https URL")]
+    Url,
+    #[error("a header is malformed, or controls the connection or the body")]
+    Header,
+    #[error("the URL's address is not approved")]
+    Unapproved,
+    #[error(transparent)]
+    Request(reqwest::Error),
+}
+
+/// A validated GET request.
+pub struct HttpProbe {
+    url: Url,
+    target: HostPort,
+    headers: HeaderMap,
+    verifies_certificate: bool,
+}
+
+impl HttpProbe {
+    pub fn new(url: &str, headers: &[(String, String)], skips_verification: bool) -> Result<Self, HttpProbeError> {
+        let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.ok_or(HttpProbeError::Url)?;
+        let host = url.host_str().map(without_brackets).ok_or(HttpProbeError::Url)?;
+        let port = url.port_or_known_default().filter(|port| *port > 0).ok_or(HttpProbeError::Url)?;
+
+        let headers: Option<_> = headers.iter().map(|(name, value)| parse_header(name, value)).collect();
+        Ok(Self {
+            target: HostPort { host: host.into(), port },
+            headers: headers.ok_or(HttpProbeError::Header)?,
+            verifies_certificate: url.scheme() == "https" && !skips_verification,
+            url,
+        })
+    }
+
+    /// Returns the URL's host and port. An IP address is in its standard notation.
+    pub const fn target(&self) -> &HostPort {
+        &self.target
+    }
+}
+
+fn parse_header(name: &str, value: &str) -> Option<(HeaderName, HeaderValue)> {
+    let reserved = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
+    let name = name.parse().ok().filter(|name| !reserved.contains(name))?;
+    Some((name, value.parse().ok()?))
+}
+
+/// Sends probes. It builds its clients on first use.
+#[derive(Default)]
+pub struct HttpProbeClient {
+    verifying: OnceCell<Client>,
+    /// Also sends plain HTTP, which must work on a host without a trust store.
+    unverifying: OnceCell<Client>,
+}
+
+impl HttpProbeClient {
+    /// Sends the request to one of `addresses`, and returns the status code. The caller sets the timeout.
+    pub async fn send(&self, probe: &HttpProbe, addresses: Vec<SocketAddr>) -> Result<u16, HttpProbeError> {
+        // reqwest does not call the resolver for an IP address.
+        if let Ok(literal) = probe.target.host.parse::<IpAddr>()
+            && !addresses.iter().any(|address| address.ip() == literal.to_canonical())
+        {
+            return Err(HttpProbeError::Unapproved);
+        }
+
+        let client = if probe.verifies_certificate { &self.verifying } else { &self.unverifying };
+        let client = client.get_or_try_init(|| ready(build_client(probe.verifies_certificate))).await?;
+
+        let request = client.get(probe.url.clone()).headers(probe.headers.clone()).header(CONNECTION, "close");
+        let response = APPROVED_ADDRESSES.scope(addresses, async { request.send().await }).await;
+        let response = response.map_err(|error| HttpProbeError::Request(error.without_url()))?;
+        Ok(response.status().as_u16())
+    }
+}
+
+fn build_client(verifies_certificate: bool) -> Result<Client, HttpProbeError> {
+    // An error only means that a provider is already installed.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+
+    Client::builder()
+        .dns_resolver(ApprovedAddresses)
+        .no_proxy()
+        .redirect(Policy::none())
+        .pool_max_idle_per_host(0)
+        .http1_only()
+        .user_agent("carrack-health-check")
+        .tls_danger_accept_invalid_certs(!verifies_certificate)
+        .build()
+        .map_err(HttpProbeError::Request)
+}
+
+struct ApprovedAddresses;
+
+impl Resolve for ApprovedAddresses {
+    fn resolve(&self, _: Name) -> Resolving {
+        let addresses = APPROVED_ADDRESSES.try_with(|addresses| Box::new(addresses.clone().into_iter()) as Addrs);
+        Box::pin(ready(addresses.map_err(Into::into)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{Router, response::Redirect, routing::get};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_probe_uses_only_approved_addresses_and_follows_no_redirect() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let router = Router::new().route("/", get(async || Redirect::temporary("/other")));
+        tokio::spawn(axum::serve(listener, router).into_future());
+
+        let client = HttpProbeClient::default();
+        for host in ["localhost", "127.0.0.1", "2130706433"] {
+            let probe = HttpProbe::new(&format!("http://{host}:{}/", address.port()), &[], false).unwrap();
+            assert_eq!(client.send(&probe, vec![address]).await.unwrap(), 307);
+            client.send(&probe, Vec::new()).await.unwrap_err();
+        }
+    }
+}
