@@ -319,6 +319,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> a
         http_names: Vec::new(),
         staleness_max: None,
         advertise_address: None,
+        check_networks: Default::default(),
         leaf_key_kind: Default::default(),
         has_short_chains: false,
         servers: Vec::new(),

@@ -1,5 +1,6 @@
 //! The agent's data directory. It stores the agent's identity, its key and certificate, the addresses of its
-//! servers, and the revocations that it has received. Leaves and token data are only kept in memory.
+//! servers, the revocations that it has received, and the services that are registered over HTTP, with their tokens.
+//! Leaves and all other token data are only kept in memory.
 
 use std::{
     io,
@@ -25,7 +26,7 @@ use carrack_ports::Files;
 use carrack_proto::stored::{self, DecodeError, Kind, Schema};
 use serde::{Deserialize, Serialize};
 
-use crate::known_revocations::KnownRevocations;
+use crate::{known_revocations::KnownRevocations, services::RegistrationFiles};
 
 /// The file whose presence shows that the agent has joined.
 pub const AGENT_FILE: &str = "agent.toml";
@@ -193,6 +194,10 @@ impl AgentDirectory {
             path: self.root.join(REVOCATIONS_FILE),
             source,
         })
+    }
+
+    pub fn registration_files(&self) -> RegistrationFiles {
+        RegistrationFiles::new(self.root.clone(), self.files.clone())
     }
 
     /// Deletes the agent's identity, so that the agent joins again on its next start.

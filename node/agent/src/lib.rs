@@ -8,6 +8,7 @@
 //! 3. [`leaf_cache`] serves and renews the workloads' leaves, which [`remote_leaf_source`] has a server sign.
 //! 4. [`certificate_renewal`] renews the agent's own certificate.
 //! 5. [`catalog`] holds the service instances on this host, and reports them to the servers.
+//! 6. [`services`] stores the registrations from the HTTP API, and runs their health checks.
 
 pub mod catalog;
 pub mod certificate_renewal;
@@ -23,6 +24,7 @@ pub mod leaf_source;
 pub mod registration;
 pub mod remote_leaf_source;
 pub mod server_connection;
+pub mod services;
 pub mod state_cache;
 pub mod traffic_report;
 pub mod trust_report;

@@ -15,6 +15,7 @@ pub mod key;
 pub mod key_encryption;
 pub mod layers;
 mod listeners;
+pub mod networks;
 mod paths;
 pub mod problem;
 pub mod rate;

@@ -190,6 +190,7 @@ impl AgentArgs {
             has_short_chains: config.has_short_chains,
             servers,
             advertise_address: config.advertise_address,
+            check_networks: config.check_networks.clone(),
             join,
         };
         Ok((loaded, options))

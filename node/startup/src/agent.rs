@@ -19,6 +19,7 @@ use carrack_agent::{
     registration,
     remote_leaf_source::RemoteLeafSource,
     server_connection::ServerLink,
+    services::{CheckTargets, Services},
     state_cache::StateCache,
     traffic_report::report,
     trust_report::report_loaded_trust,
@@ -28,7 +29,10 @@ use carrack_api::{
     socket::{Socket, SocketLogins, callers::CallerAuthentication},
 };
 use carrack_base::{
-    config::agent::{AgentFiles, SocketSettings},
+    config::{
+        agent::{AgentFiles, SocketSettings},
+        networks::Networks,
+    },
     data_directory::{LocalDirectory, OpenStorageBackend, StorageBackend},
     grpc_client::failure_reason,
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
@@ -126,6 +130,8 @@ pub struct AgentOptions {
     pub servers: Vec<String>,
     /// The node's address in the catalog. `None` means the local address of the connection to a server.
     pub advertise_address: Option<IpAddr>,
+    /// The networks that health checks may connect to, besides the agent's own host.
+    pub check_networks: Networks,
     /// The token with which the agent joins on its first start.
     pub join: Option<AgentTokenText>,
 }
@@ -255,12 +261,22 @@ impl Agent {
         };
         let leaves = Arc::new(LeafCache::new(Arc::new(source), metrics.clone()));
 
+        let registry = Registry::default();
+        let services = Arc::new(Services::restore(
+            directory.registration_files(),
+            registry.clone(),
+            state_cache.clone(),
+            ports.network.clone(),
+            CheckTargets { advertise_address: options.advertise_address, networks: options.check_networks.clone() },
+        ));
+
         let api_state = Arc::new(AgentApiState {
             identity: identity.clone(),
             address: options.http,
             state_cache: state_cache.clone(),
             leaves: leaves.clone(),
-            registry: Registry::default(),
+            registry,
+            services: services.clone(),
             metrics: metrics.clone(),
             entropy: ports.entropy.clone(),
             link: link.clone(),
@@ -298,6 +314,7 @@ impl Agent {
                     report_crl_subscribers(&link, &state_cache),
                     report_loaded_trust(&state_cache, &leaves),
                     report_instances(&registry, &link, &state_cache, &*entropy, options.advertise_address),
+                    services.run(),
                     detect_suspension(&link, &state_cache),
                     watch_bundles(&state_cache, &leaves, &directory, &identity, contacts),
                     watch_revocations(&state_cache, &leaves),

@@ -95,6 +95,8 @@ kinds! {
     EncryptedKeys = 15,
     /// The plaintext of `EncryptedKeys`: a list of file names with their contents.
     KeySlots = 16,
+    /// A service that is registered through an agent's HTTP API. It is written from feature level 5.
+    AgentRegistration = 17,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.

@@ -310,6 +310,7 @@ impl AgentHost {
             has_short_chains: false,
             servers: self.process().servers.clone(),
             advertise_address: None,
+            check_networks: Default::default(),
             join,
         };
 

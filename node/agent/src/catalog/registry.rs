@@ -101,6 +101,20 @@ impl Registry {
         self.store.borrow().instances().cloned().collect()
     }
 
+    /// Like [`Self::instances`], but returns only those for which `condition` holds.
+    pub(crate) fn select(&self, condition: impl Fn(&Instance) -> bool) -> Vec<LocalInstance> {
+        self.store.borrow().instances().filter(|local| condition(&local.instance)).cloned().collect()
+    }
+
+    /// Returns a future that completes once the contents may have changed since this call.
+    pub fn changed(&self) -> impl Future<Output = ()> {
+        let mut receiver = self.store.subscribe();
+        async move {
+            // The channel cannot close, because `self` holds its sender.
+            let _ = receiver.changed().await;
+        }
+    }
+
     /// Freezes the contents, so that the leases that a shutdown drops are not reported as deregistrations.
     pub fn close(&self) {
         self.modify(Store::close);
@@ -141,6 +155,12 @@ impl Lease {
 
         let by_key = instances.into_iter().map(|local| (local.instance.definition.key(), local)).collect();
         self.registry.modify(|store| store.set(self.id, by_key, secret, &may_replace))
+    }
+
+    /// Checks that the agent currently has room for `instances`, in place of the lease's own.
+    pub(crate) fn check_limits(&self, instances: Vec<LocalInstance>) -> Result<(), RegisterError> {
+        let by_key = instances.into_iter().map(|local| (local.instance.definition.key(), local)).collect();
+        self.registry.store.borrow().check_limits(self.id, &by_key)
     }
 
     pub fn state(&self) -> LeaseState {

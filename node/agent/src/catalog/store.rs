@@ -187,7 +187,7 @@ impl Store {
         }
     }
 
-    fn check_limits(
+    pub(super) fn check_limits(
         &self,
         lease: LeaseId,
         instances: &BTreeMap<InstanceKey, LocalInstance>,

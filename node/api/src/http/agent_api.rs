@@ -7,7 +7,9 @@ pub(crate) mod forwarded_request;
 pub mod forwarding;
 mod health;
 mod leaf;
+mod registration;
 mod roots;
+mod services;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -24,9 +26,15 @@ use carrack_agent::{
     data_directory::AgentIdentity,
     leaf_cache::LeafCache,
     server_connection::ServerLink,
+    services::Services,
     state_cache::{CacheLookupError, StateCache},
 };
-use carrack_authority::{redacted::Redacted, spiffe::Name, stable_text::without_denied_prefix};
+use carrack_authority::{
+    catalog::CheckStatus::{Critical, Passing, Warning},
+    redacted::Redacted,
+    spiffe::Name,
+    stable_text::without_denied_prefix,
+};
 use carrack_base::{
     config::duration,
     log,
@@ -67,6 +75,8 @@ pub struct AgentApiState {
     pub leaves: Arc<LeafCache>,
     /// The service instances that are registered with this agent.
     pub registry: Registry,
+    /// The registrations from the HTTP API. Their instances are also in `registry`.
+    pub services: Arc<Services>,
     pub metrics: Arc<Metrics>,
     pub entropy: Arc<dyn Entropy>,
     /// The connection to the servers, for requests that the agent cannot serve from memory.
@@ -118,6 +128,19 @@ pub static ROUTES: &[Route] = &[
     (&[Method::GET], "/v1/agent/connect/ca/roots", |request| Box::pin(roots::read(request))),
     (&[Method::GET], "/v1/connect/ca/roots", |request| Box::pin(roots::read(request))),
     (&[Method::GET], "/v1/agent/connect/ca/leaf/{service}", |request| Box::pin(leaf::read(request))),
+    // An ID can contain slashes, which Consul's Go client does not escape.
+    (&[Method::GET], "/v1/agent/services", |request| Box::pin(services::list(request))),
+    (&[Method::GET], "/v1/agent/checks", |request| Box::pin(services::list_checks(request))),
+    (&[Method::GET], "/v1/agent/service/{*id}", |request| Box::pin(services::read(request))),
+    (&[Method::PUT], "/v1/agent/service/register", |request| Box::pin(registration::register(request))),
+    (&[Method::PUT], "/v1/agent/service/deregister/{*id}", |request| Box::pin(registration::deregister(request))),
+    (&[Method::PUT], "/v1/agent/service/maintenance/{*id}", |request| Box::pin(registration::set_maintenance(request))),
+    (&[Method::PUT], "/v1/agent/check/register", |request| Box::pin(registration::register_check(request))),
+    (&[Method::PUT], "/v1/agent/check/deregister/{*id}", |request| Box::pin(registration::deregister_check(request))),
+    (&[Method::PUT], "/v1/agent/check/update/{*id}", |request| Box::pin(registration::update_check(request))),
+    (&[Method::PUT], "/v1/agent/check/pass/{*id}", |request| Box::pin(registration::set_status(request, Passing))),
+    (&[Method::PUT], "/v1/agent/check/warn/{*id}", |request| Box::pin(registration::set_status(request, Warning))),
+    (&[Method::PUT], "/v1/agent/check/fail/{*id}", |request| Box::pin(registration::set_status(request, Critical))),
     (&[Method::GET], "/v1/agent/self", |request| Box::pin(cache::about(request))),
     (&[Method::GET], "/v1/agent/metrics", |request| Box::pin(health::agent_metrics(request))),
     (&[Method::GET], "/v1/carrack/agent/cache", |request| Box::pin(cache::read(request))),
@@ -214,7 +237,7 @@ async fn dispatch(api_state: Arc<AgentApiState>, route: &Route, mut request: Req
 /// Runs all checks that do not need the request body. Returns the path variable and the request parameters.
 async fn check_request_head(
     api_state: &AgentApiState,
-    (methods, ..): &Route,
+    (methods, path, _): &Route,
     request: &mut Request,
 ) -> Result<(Option<String>, Parameters), HttpError> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
@@ -232,7 +255,9 @@ async fn check_request_head(
 
     let variable = variable(request).await?;
     let mut parameters = Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
-    parameters.compile_filter(&[])?;
+    if !services::FILTERED_PATHS.contains(path) {
+        parameters.compile_filter(&[])?;
+    }
     if parameters.secret.is_none() {
         refuse_unknown_host(request.uri(), request.headers(), api_state.identity.node.as_str(), &api_state.http_names)?;
     }
@@ -257,6 +282,11 @@ fn map_lookup_error(error: CacheLookupError) -> HttpError {
 }
 
 impl AgentRequestContext {
+    /// Returns the ID at the end of the path.
+    fn path_id(&self) -> &str {
+        self.variable.as_deref().unwrap_or_default()
+    }
+
     /// Fails if the cached data may predate the agent's start or a suspension, or is staler than the agent or the
     /// request allows.
     fn check_fresh(&self) -> Result<(), HttpError> {

@@ -14,6 +14,7 @@ use super::{
     ConfigError, HostPort, Layers, LoadedConfig, LogSettings, Source, files,
     key::{AGENT, SEPARATOR},
     listeners, load_as,
+    networks::Networks,
     read::Reader,
     show, validate,
 };
@@ -34,6 +35,8 @@ pub struct AgentConfig {
     pub server_addresses: Vec<HostPort>,
     /// The node's address in the catalog. `None` means the local address of the connection to a server.
     pub advertise_address: Option<IpAddr>,
+    /// The networks that health checks may connect to, besides the agent's own host.
+    pub check_networks: Networks,
     /// Loopback address of the HTTP API for local workloads.
     pub http: SocketAddr,
     /// Loopback address of the same API over TLS, or `None` if it is disabled.
@@ -98,6 +101,7 @@ impl AgentConfig {
             "use an IP address of this host, such as 10.0.0.5",
             parse_advertise_address,
         );
+        let check_networks = reader.read("checks.allowed_networks", "use a network such as 10.1.0.0/16", str::parse);
         let http_connections = validate::http_connections(reader);
         let http_names = validate::http_names(reader);
         let staleness_max = validate::agent_staleness_max(reader);
@@ -121,6 +125,7 @@ impl AgentConfig {
             data_dir: data_dir?,
             server_addresses: server_addresses?,
             advertise_address,
+            check_networks: check_networks.unwrap_or_default(),
             http: http?,
             https: https?,
             http_connections: http_connections?,
@@ -167,6 +172,8 @@ impl AgentConfig {
         }
 
         values.extend(self.advertise_address.map(|address| ("advertise.address", text(&address))));
+        let networks = show::names(&self.check_networks.to_texts());
+        values.extend(networks.map(|networks| ("checks.allowed_networks", networks)));
         values.push(("log.format", text(&self.log.format)));
         values.push(("log.level", text(&self.log.level)));
         values

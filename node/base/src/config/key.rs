@@ -86,7 +86,7 @@ impl Key {
     /// Returns `true` if the setting accepts several values. They are given as a repeated flag, a TOML array, or one
     /// string delimited by [`SEPARATOR`].
     pub fn is_list(&self) -> bool {
-        [ADDRESSES, CGROUPS, NAMES, RECIPIENTS].contains(&self.form)
+        [ADDRESSES, CGROUPS, NAMES, NETWORKS, RECIPIENTS].contains(&self.form)
     }
 }
 
@@ -100,6 +100,8 @@ pub(super) const ADDRESSES: &str = "HOST[:PORT]";
 pub(super) const NAMES: &str = "NAME_OR_IP";
 /// The form of a list of cgroup paths.
 const CGROUPS: &str = "CGROUP";
+/// The value placeholder of a list of IP networks.
+const NETWORKS: &str = "CIDR";
 /// The value placeholder of a list of age recipients.
 const RECIPIENTS: &str = "AGE1...";
 /// The delimiter between the values of a list.
@@ -175,6 +177,9 @@ keys! {
     "advertise.address", "advertise-address", "IP", "":
         "IP address at which other hosts reach the services that register without an address; default: the local \
          address of the agent's connection to a server";
+    "checks.allowed_networks", "check-allowed-network", NETWORKS, "":
+        "Network that the health checks of registered services may connect to, besides loopback and the agent's own \
+         address; may be repeated";
     "log.format", "log-format", "auto|pretty|json", "auto":
         "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info":

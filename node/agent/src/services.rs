@@ -1,0 +1,135 @@
+//! The services that programs register through Consul's HTTP routes, and their health checks.
+//!
+//! A registration is one service and its optional sidecar. It has one file in the data directory and one lease in the
+//! [`Registry`]. Every change is written to the file before it takes effect, so a restart restores the reported state.
+
+mod changes;
+mod error;
+mod fair_limit;
+mod files;
+mod listing;
+mod monitor;
+mod parse;
+mod probe;
+mod record;
+pub mod request;
+mod saving;
+mod table;
+
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use carrack_base::{config::networks::Networks, log, network::Network};
+use carrack_ports::error_chain::format_chain;
+use tokio::{sync::Notify, time::timeout};
+
+pub use self::{changes::Registrant, error::ServiceError, files::RegistrationFiles};
+use self::{fair_limit::FairLimit, probe::Prober, table::Table};
+use crate::{
+    catalog::{Registry, ReportError},
+    state_cache::{CatalogRevision, StateCache},
+};
+
+/// How long a registration waits for the first heartbeat, which shows whether the datacenter has a catalog.
+const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The addresses that checks may reach, besides loopback and the local address of the server connection.
+#[derive(Default)]
+pub struct CheckTargets {
+    pub advertise_address: Option<IpAddr>,
+    pub networks: Networks,
+}
+
+/// The HTTP registrations of one agent.
+pub struct Services {
+    registry: Registry,
+    state_cache: Arc<StateCache>,
+    files: RegistrationFiles,
+    prober: Prober,
+    table: Mutex<Table>,
+    /// Its one permit is needed to write a file or to change a definition.
+    writer: FairLimit,
+    checks_changed: Notify,
+    file_outdated: Notify,
+    /// A feature level never decreases, so this flag stays valid during an outage.
+    has_seen_catalog: AtomicBool,
+}
+
+impl Services {
+    /// Restores the stored registrations into `registry`. A file that cannot be restored is logged and left in place.
+    pub fn restore(
+        files: RegistrationFiles,
+        registry: Registry,
+        state_cache: Arc<StateCache>,
+        network: Arc<dyn Network>,
+        targets: CheckTargets,
+    ) -> Self {
+        Self {
+            table: Mutex::new(restore_table(&files, &registry)),
+            prober: Prober::new(network, state_cache.clone(), targets),
+            registry,
+            state_cache,
+            files,
+            writer: FairLimit::exclusive(),
+            checks_changed: Notify::new(),
+            file_outdated: Notify::new(),
+            has_seen_catalog: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs the checks, and retries failed writes, until the future is dropped.
+    pub async fn run(self: Arc<Self>) {
+        // Before its first connection, the agent can neither authenticate a TTL update nor recognize its own address.
+        self.wait_for_catalog(|catalog| matches!(catalog, CatalogRevision::Known { .. })).await;
+        self.has_seen_catalog.store(true, Ordering::Relaxed);
+
+        tokio::join!(self.run_checks(), self.repair_files());
+    }
+
+    async fn require_catalog(&self) -> Result<(), ServiceError> {
+        let has_seen_catalog = self.has_seen_catalog.load(Ordering::Relaxed);
+        let heartbeat = self.wait_for_catalog(|catalog| has_seen_catalog || *catalog != CatalogRevision::Unknown);
+
+        match timeout(FIRST_HEARTBEAT_TIMEOUT, heartbeat).await {
+            Ok(CatalogRevision::Unsupported) => Err(ServiceError::NoCatalog(ReportError::Unsupported)),
+            Ok(_) => Ok(()),
+            Err(_) => Err(ServiceError::NeverConnected),
+        }
+    }
+
+    async fn wait_for_catalog(&self, condition: impl FnMut(&CatalogRevision) -> bool) -> CatalogRevision {
+        *self.state_cache.catalog_revision().wait_for(condition).await.expect("the state cache holds the sender")
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn restore_table(files: &RegistrationFiles, registry: &Registry) -> Table {
+    let stored = files.list().inspect_err(|error| {
+        log::error!(%error, "cannot list the stored service registrations; fix the data directory, and restart the agent");
+    });
+    let mut table = Table::new(registry.clone(), stored.as_ref().ok().cloned());
+
+    for file in stored.into_iter().flatten() {
+        let record = files.read(file).map_err(|error| format_chain(&error));
+        let restored = record.and_then(|record| table.restore(file, record).map_err(|error| error.to_string()));
+
+        if let Err(error) = restored {
+            let path = files.path(file);
+            log::error!(path = %path.display(), error, "cannot restore a service registration; register the service \
+                again, and delete the file");
+        }
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests;

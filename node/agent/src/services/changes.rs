@@ -1,0 +1,180 @@
+//! The requests that change registrations, and the permissions that they need.
+
+use std::sync::Arc;
+
+use carrack_authority::{catalog::CheckKind, spiffe::Name};
+use carrack_proto::convert::agent::TokenPermissions;
+use futures::future::try_join_all;
+use uuid::Uuid;
+
+use super::{
+    ServiceError, Services,
+    files::FileId,
+    parse::{NOTES_BYTES_MAX, check_size, parse_registration, parse_separate_check, parse_status},
+    record::{InstanceRecord, Record, UNASSIGNED_PORT},
+    request::{CheckOwner, CheckRequest, CheckUpdate, ServiceRequest},
+    table::{CheckHandle, Selector, Table},
+};
+
+/// The authenticated sender of a request.
+pub struct Registrant {
+    pub secret: Uuid,
+    pub permissions: Arc<TokenPermissions>,
+    /// The namespace in which the request's names and IDs apply.
+    pub namespace: Name,
+}
+
+impl Registrant {
+    fn authorize(&self, instance: &InstanceRecord) -> Result<(), ServiceError> {
+        let permitted = instance.definition.check_permission(&self.permissions.authorizer);
+        permitted.map_err(|service| ServiceError::WriteDenied(service.clone()))
+    }
+
+    /// Finds the registration of an instance that the registrant may change.
+    fn find<'a>(&self, table: &'a Table, selector: Selector<'_>) -> Result<(FileId, &'a Record), ServiceError> {
+        let namespace = self.namespace.as_str();
+        let found = table.find(namespace, selector);
+        let (file, record, instance) = found.ok_or_else(|| table.explain_missing(namespace, selector))?;
+
+        self.authorize(instance)?;
+        Ok((file, record))
+    }
+}
+
+impl Services {
+    /// Registers a service and its sidecar, or replaces the registration with the same ID. `replaces_checks` also
+    /// removes the checks that were registered separately.
+    pub async fn register(
+        &self,
+        registrant: &Registrant,
+        request: ServiceRequest,
+        replaces_checks: bool,
+    ) -> Result<(), ServiceError> {
+        let may_check = |address| self.prober.allows(address);
+        let mut record = parse_registration(request, &registrant.namespace, registrant.secret, may_check)?;
+        record.instances().try_for_each(|instance| registrant.authorize(instance))?;
+
+        self.require_catalog().await?;
+        let lookups: Vec<_> = record.checks().map(|check| self.prober.check_target(record.tenant(), check)).collect();
+        try_join_all(lookups).await?;
+
+        let writer = self.acquire_writer(record.tenant()).await?;
+        let file = complete_record(&self.table(), registrant, &mut record, replaces_checks)?;
+        self.commit(&writer, file, Some(record)).await
+    }
+
+    /// Removes an instance, with its checks and its sidecar.
+    pub async fn deregister(&self, registrant: &Registrant, id: &str) -> Result<(), ServiceError> {
+        self.change_record(registrant, Selector::InstanceId(id), |record| record.without(id)).await
+    }
+
+    /// Enables maintenance for an instance, or disables it if there is no reason.
+    pub async fn set_maintenance(
+        &self,
+        registrant: &Registrant,
+        id: &str,
+        reason: Option<&str>,
+    ) -> Result<(), ServiceError> {
+        check_size("reason", reason.map_or(0, str::len), NOTES_BYTES_MAX)?;
+        self.change_instance(registrant, Selector::InstanceId(id), |instance| instance.set_maintenance(reason)).await
+    }
+
+    /// Adds a check to an instance, or replaces its check with the same ID.
+    pub async fn register_check(
+        &self,
+        registrant: &Registrant,
+        owner: CheckOwner,
+        request: CheckRequest,
+    ) -> Result<(), ServiceError> {
+        let missing = || ServiceError::invalid("ServiceID", "carrack has no node checks; set it to an instance's ID");
+        let id = owner.service_id.ok_or_else(missing)?;
+        let check = parse_separate_check(request)?;
+
+        let selector = Selector::InstanceId(&id);
+        let tenant = self.find_tenant(registrant, selector)?;
+        self.prober.check_target(&tenant, &check).await?;
+
+        self.change_instance(registrant, selector, |instance| instance.put_check(check)).await
+    }
+
+    pub async fn deregister_check(&self, registrant: &Registrant, id: &str) -> Result<(), ServiceError> {
+        let remove = |instance: &mut InstanceRecord| instance.checks.retain(|check| check.id != id);
+        self.change_instance(registrant, Selector::CheckId(id), remove).await
+    }
+
+    /// Sets the status of a TTL check, and restarts its TTL.
+    pub async fn update_check(
+        &self,
+        registrant: &Registrant,
+        id: &str,
+        update: CheckUpdate,
+    ) -> Result<(), ServiceError> {
+        let handle = self.find_ttl_check(registrant, id)?;
+        self.record_result(&handle, parse_status(&update.status)?, &update.output).await
+    }
+
+    fn find_ttl_check(&self, registrant: &Registrant, id: &str) -> Result<CheckHandle, ServiceError> {
+        let table = self.table();
+        let (file, _) = registrant.find(&table, Selector::CheckId(id))?;
+        table.handle(file, id).filter(|handle| handle.check.kind() == CheckKind::Ttl).ok_or(ServiceError::NotTtl)
+    }
+
+    fn find_tenant(&self, registrant: &Registrant, selector: Selector<'_>) -> Result<Name, ServiceError> {
+        registrant.find(&self.table(), selector).map(|(_, record)| record.tenant().clone())
+    }
+
+    async fn change_instance(
+        &self,
+        registrant: &Registrant,
+        selector: Selector<'_>,
+        change: impl FnOnce(&mut InstanceRecord),
+    ) -> Result<(), ServiceError> {
+        self.change_record(registrant, selector, |mut record| {
+            if let Some(instance) = record.instances_mut().find(|instance| selector.matches(instance)) {
+                change(instance);
+            }
+            Some(record)
+        })
+        .await
+    }
+
+    async fn change_record(
+        &self,
+        registrant: &Registrant,
+        selector: Selector<'_>,
+        change: impl FnOnce(Record) -> Option<Record>,
+    ) -> Result<(), ServiceError> {
+        let tenant = self.find_tenant(registrant, selector)?;
+        let writer = self.acquire_writer(&tenant).await?;
+
+        // The registration may have been replaced during the wait.
+        let (file, record) = registrant.find(&self.table(), selector).map(|(file, record)| (file, record.clone()))?;
+        self.commit(&writer, file, change(record)).await
+    }
+}
+
+/// Adds the parts of a registration that depend on existing ones, and returns its file.
+fn complete_record(
+    table: &Table,
+    registrant: &Registrant,
+    record: &mut Record,
+    replaces_checks: bool,
+) -> Result<FileId, ServiceError> {
+    let id = &record.service.definition.id;
+    let existing = table.find(registrant.namespace.as_str(), Selector::InstanceId(id));
+    let existing = existing.filter(|(_, former, _)| former.service.definition.id == *id);
+
+    let mut former_port = None;
+    if let Some((_, former, _)) = existing {
+        former.instances().try_for_each(|instance| registrant.authorize(instance))?;
+        record.inherit_checks(former, !replaces_checks);
+        former_port = former.sidecar.as_ref().map(|sidecar| sidecar.definition.port);
+    }
+
+    if let Some(sidecar) = record.sidecar.as_mut().filter(|sidecar| sidecar.definition.port == UNASSIGNED_PORT) {
+        let service_port = record.service.definition.port;
+        sidecar.assign_port(former_port.map_or_else(|| table.unused_sidecar_port(service_port), Ok)?);
+    }
+
+    existing.map_or_else(|| table.unused_file(), |(file, ..)| Ok(file))
+}

@@ -1,0 +1,144 @@
+//! Writes a change to its file, and then applies it.
+//!
+//! A file is marked as outdated before each write. If the write fails or its request is cancelled, the mark stays, and a
+//! background task rewrites the file from the table.
+
+use std::time::Duration;
+
+use carrack_authority::{catalog::CheckStatus, spiffe::Name};
+use carrack_base::{log, log_limiter::LogLimiter};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    ServiceError, Services,
+    fair_limit::Permit,
+    files::FileId,
+    record::Record,
+    table::{CheckHandle, Table},
+};
+
+/// How long a request waits for the writes of other requests.
+const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a slow disk can delay a change of health.
+const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+impl Services {
+    pub(super) async fn acquire_writer(&self, tenant: &Name) -> Result<Permit, ServiceError> {
+        timeout(WRITER_TIMEOUT, self.writer.acquire(tenant)).await.map_err(|_| ServiceError::Busy)
+    }
+
+    /// Stores and applies a registration, or removes it if there is no record.
+    pub(super) async fn commit(
+        &self,
+        writer: &Permit,
+        file: FileId,
+        mut record: Option<Record>,
+    ) -> Result<(), ServiceError> {
+        if let Some(record) = &mut record {
+            let table = self.table();
+            table.check(file, record)?;
+
+            if let Some(former) = table.record(file) {
+                record.inherit_statuses(former);
+                if record == former && !table.outdated.contains(&file) {
+                    return Ok(());
+                }
+            }
+        }
+
+        self.write(writer, file, record.as_ref()).await?;
+
+        let mut table = self.table();
+        match &record {
+            Some(record) => table.put(file, record.clone())?,
+            None => table.remove(file),
+        }
+        confirm_write(&mut table, file, record.as_ref());
+        self.checks_changed.notify_one();
+        Ok(())
+    }
+
+    /// Applies the result of a check. Only a new status is written, and it takes effect even if the write fails.
+    pub(super) async fn record_result(
+        &self,
+        handle: &CheckHandle,
+        status: CheckStatus,
+        output: &str,
+    ) -> Result<(), ServiceError> {
+        if *handle.results.borrow() != status {
+            match timeout(STATUS_WRITE_TIMEOUT, self.commit_status(handle, status, output)).await {
+                // The repair task retries the write, and logs its error.
+                Ok(Err(ServiceError::Storage(_))) | Err(_) => {}
+                Ok(result) => return result,
+            }
+        }
+
+        let mut table = self.table();
+        table.set_result(handle, status, output)?;
+        if table.outdated.contains(&handle.file) {
+            self.file_outdated.notify_one();
+        }
+        Ok(())
+    }
+
+    async fn commit_status(&self, handle: &CheckHandle, status: CheckStatus, output: &str) -> Result<(), ServiceError> {
+        let writer = self.writer.acquire(&handle.tenant).await;
+        let Some(record) = self.table().record_of(handle).cloned() else { return Ok(()) };
+
+        let record = record.with_status(&handle.check.id, status);
+        self.write(&writer, handle.file, Some(&record)).await?;
+
+        let mut table = self.table();
+        table.set_result(handle, status, output)?;
+        confirm_write(&mut table, handle.file, Some(&record));
+        Ok(())
+    }
+
+    /// Rewrites outdated files until the future is dropped.
+    pub(super) async fn repair_files(&self) {
+        let log_limiter = LogLimiter::default();
+        loop {
+            self.file_outdated.notified().await;
+
+            let outdated = self.table().outdated.clone();
+            let mut last_error = None;
+            for file in outdated {
+                last_error = self.repair_file(file).await.err().or(last_error);
+            }
+
+            if let Some(error) = last_error {
+                if let Some(suppressed) = log_limiter.admit("write") {
+                    log::warn!(%error, suppressed, "cannot save a service registration for the next start; retrying");
+                }
+                sleep(WRITE_RETRY_DELAY).await;
+            }
+        }
+    }
+
+    async fn repair_file(&self, file: FileId) -> Result<(), ServiceError> {
+        let writer = self.writer.acquire_for_agent().await;
+        if !self.table().outdated.contains(&file) {
+            return Ok(());
+        }
+
+        let record = self.table().record(file).cloned();
+        self.write(&writer, file, record.as_ref()).await?;
+        confirm_write(&mut self.table(), file, record.as_ref());
+        Ok(())
+    }
+
+    async fn write(&self, _writer: &Permit, file: FileId, record: Option<&Record>) -> Result<(), ServiceError> {
+        self.table().outdated.insert(file);
+        self.file_outdated.notify_one();
+
+        self.files.write(file, record).await.map_err(ServiceError::Storage)
+    }
+}
+
+/// Marks a file as current, unless a status has changed during the write.
+fn confirm_write(table: &mut Table, file: FileId, written: Option<&Record>) {
+    if table.record(file) == written {
+        table.outdated.remove(&file);
+    }
+}
