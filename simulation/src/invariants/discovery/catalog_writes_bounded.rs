@@ -8,7 +8,7 @@ use std::{
 
 use carrack_authority::{
     Command, State,
-    catalog::{INSTANCE_BYTES_MAX, InstanceChange, NodeUpdate},
+    catalog::{InstanceChange, NodeUpdate},
     spiffe::Name,
     time::Timestamp,
 };
@@ -23,6 +23,8 @@ use crate::{
 const NAME: &str = "catalog_writes_bounded";
 
 const COMMAND_BYTES_MAX: usize = 32 << 10;
+/// A larger command counts as full. Servers overestimate the size of each instance, so no command reaches the limit.
+const FULL_COMMAND_BYTES: usize = COMMAND_BYTES_MAX / 4 * 3;
 /// The period of cluster time over which an agent's updates are counted.
 const WINDOW: Duration = Duration::from_secs(8);
 const UPDATES_PER_WINDOW: usize = 8;
@@ -71,7 +73,7 @@ fn check_size(shared: &RunContext, updates: &[NodeUpdate]) {
 
     if bytes > COMMAND_BYTES_MAX {
         shared.violate(NAME, format!("a catalog command has {bytes} bytes"));
-    } else if bytes + INSTANCE_BYTES_MAX > COMMAND_BYTES_MAX {
+    } else if bytes > FULL_COMMAND_BYTES {
         shared.mark(CoveragePoint::CatalogCommandFull);
     }
 }
