@@ -22,7 +22,7 @@ use carrack_tests::{
 use rustix::process::getuid;
 use serde_json::{Value, json};
 
-pub(crate) use self::consul::Consul;
+pub(crate) use self::consul::{Consul, program as consul_program};
 use self::consul::{send, text};
 
 fn active_root(client: &Http) -> String {

@@ -3,6 +3,7 @@
 mod alerts;
 mod ansible;
 mod apiserver;
+mod catalog;
 mod chaos;
 mod clocks;
 mod consul_import;

@@ -164,7 +164,7 @@ def operator(client):
 
 
 def not_here(client):
-    refused(ConsulException, "", client.health.service, "web")
+    refused(ConsulException, "501", client.agent.service.register, "web")
 
 
 stranger = consul.Consul(host=HOST, port=PORT)

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 pub(super) const MANAGEMENT: &str = "6f1f4c1e-52a7-4a53-9d0c-3b1f0c7a9e11";
 
-fn program() -> PathBuf {
+pub(crate) fn program() -> PathBuf {
     program::find("consul", "consul=1.7.3").expect("failed to install Consul")
 }
 

@@ -11,6 +11,7 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     command::Carrack,
+    discovery::Datacenter,
     platform::Platform,
     server::{Server, Start},
     wan::Wan,
@@ -39,6 +40,8 @@ const COMMON_SCENARIOS: &[&str] = &[
 /// The scenarios that use compare-and-set writes or the primary's name.
 const PRIMARY_SCENARIOS: &[&str] =
     &["config-entry-cas", "query-options", "snapshot", "namespaces", "ca-configuration", "watched-rotation"];
+/// The scenarios that register services with the agent `n1`.
+const CATALOG_SCENARIOS: &[&str] = &["sidecar", "ttl-updates", "blocking-health", "catalog-filters", "catalog-watches"];
 
 fn build() -> PathBuf {
     build_go_command("hashicorp", "consul")
@@ -95,6 +98,19 @@ fn the_client_works_with_an_agent() {
         agent.wait_until_ready();
 
         run(&program, agent.http, &cluster.token, &[COMMON_SCENARIOS, PRIMARY_SCENARIOS].concat());
+    });
+}
+
+#[test]
+#[ignore = "run by .ci/full libraries"]
+fn the_client_registers_services_and_reads_the_catalog() {
+    let program = build();
+
+    isolation::on_loopback(|| {
+        let datacenter = Datacenter::form();
+        let host = datacenter.add_host("n1", &[]);
+
+        run(&program, host.agent.http, &datacenter.cluster.token, CATALOG_SCENARIOS);
     });
 }
 

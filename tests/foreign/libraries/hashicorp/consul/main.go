@@ -38,6 +38,11 @@ func main() {
 		"cluster":            cluster,
 		"snapshot":           snapshot,
 		"leader-transfer":    leaderTransfer,
+		"sidecar":            sidecarRegistration,
+		"ttl-updates":        ttlUpdates,
+		"blocking-health":    blockingHealthQueries,
+		"catalog-filters":    catalogFilters,
+		"catalog-watches":    catalogWatches,
 	})
 }
 
