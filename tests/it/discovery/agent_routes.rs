@@ -57,10 +57,10 @@ fn a_service_and_its_sidecar_survive_a_restart_and_a_damaged_file() {
     let mut web = json!({ "name": "web", "check": { "ttl": "1h" }, "connect": { "sidecar_service": sidecar } });
     register(&client, web.clone(), 200);
     register(&client, json!({ "Name": "db", "Check": null, "Checks": null }), 200);
-    datacenter.wait_for_health("web-sidecar-proxy", &["critical"]);
+    datacenter.wait_for_health("web", &["critical"]);
 
     put(&client, "check/pass/service%3Aweb", None, 200);
-    datacenter.wait_for_health("web-sidecar-proxy", &["passing"]);
+    datacenter.wait_for_health("web", &["passing"]);
     let proxy = read(&client, "service/web-sidecar-proxy");
     assert_eq!(proxy["Proxy"]["Upstreams"], upstreams);
 
@@ -90,7 +90,7 @@ fn a_service_and_its_sidecar_survive_a_restart_and_a_damaged_file() {
 
     put(&client, "service/maintenance/web?enable=True&reason=upgrade", None, 200);
     assert_eq!(read(&client, "checks")["_service_maintenance:web"]["Notes"], "upgrade");
-    datacenter.wait_for_health("web-sidecar-proxy", &["critical"]);
+    datacenter.wait_for_health("web", &["critical"]);
 
     put(&client, "service/deregister/web", None, 200);
     assert_eq!(ids(&client, "services"), ["db"]);
