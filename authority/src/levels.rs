@@ -215,8 +215,8 @@ impl FeatureLevel {
     pub const SUPPORTED: Self = FIFTH;
 }
 
-/// The variants that were added after [`FIRST`] to enums nested in commands and records. The levels of the commands and
-/// records themselves are in the `match` expressions below.
+/// The variants that were added after [`FIRST`] to enums nested in commands and records, and to `Outcome`. The levels
+/// of the commands and records themselves are in the `match` expressions below.
 const LATER_VARIANTS: VariantLevels = &[
     ("AcmeCommand", "Extend", ACME_EXTENSIONS),
     ("AcmeRecord", "Extension", ACME_EXTENSIONS),
@@ -240,6 +240,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("KeyKind", "MlDsa44", POST_QUANTUM),
     ("KeyKind", "MlDsa65", POST_QUANTUM),
     ("KeyKind", "MlDsa87", POST_QUANTUM),
+    ("Outcome", "InstancesUpdated", CATALOG),
     ("Party", "Account", PROXIES),
     ("Party", "AllOf", NAMESPACES),
     ("Party", "Everywhere", NAMESPACES),
