@@ -84,7 +84,8 @@ pub struct PartyRecord {
     pub last_contact: Revision,
     /// The expiry of the party's last certificate. For an agent, the issuance log can show a later one.
     pub expires_at: Timestamp,
-    /// Whether an operator has dismissed the party since its last change.
+    /// Whether an operator has dismissed the party since its last change. A secondary also records its former primary
+    /// as dismissed, until it is promoted itself.
     pub is_dismissed: bool,
     /// `None` unless the party is a program without an agent.
     pub token: Option<ProgramToken>,

@@ -22,6 +22,7 @@ mod exposed_roots;
 mod federation;
 mod followed_intentions;
 mod following;
+mod former_primaries;
 mod future_roots;
 mod intentions;
 mod jwt_key_schedule;

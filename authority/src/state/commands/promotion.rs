@@ -6,7 +6,6 @@ use crate::{
     federation::{Datacenter, Table},
     id::KeyId,
     outcome::{Outcome, Rejection},
-    party::PartyId,
     root::{Root, SealedKey},
     state::{ApplyContext, State, check, cluster::recipients::check_sealed_key},
     takeover::LostServers,
@@ -67,10 +66,7 @@ impl State {
 
         self.promote_parts(change, root_key);
         self.remove_datacenter(change, &former.name)?;
-
-        // The old primary's workloads may still run, until their certificates expire.
-        let last_expiry = self.roots.latest_leaf_expiry(change.now);
-        self.roots.add_party(change, &self.cluster, PartyId::Datacenter(former.name.clone()), last_expiry);
+        self.roots.add_former_primary(change, &self.cluster, &former.name);
 
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);

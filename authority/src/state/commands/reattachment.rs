@@ -48,6 +48,11 @@ impl State {
             self.roots.cancel_rotation(change, &self.cluster, &self.issuance);
         }
 
+        // This datacenter must report the former primary's workloads if it is promoted later.
+        if let Some(former) = self.cluster.primary().filter(|former| **former != primary.name) {
+            self.roots.add_former_primary(change, &self.cluster, former);
+        }
+
         self.reattach_parts(change, &Reattachment { primary, was_primary, is_successor: is_successor && !was_primary });
         Ok(Outcome::Done)
     }

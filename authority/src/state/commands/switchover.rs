@@ -7,6 +7,7 @@ use crate::{
     id::{KeyId, Revision},
     levels::{SWITCHOVER, readers::Reader},
     outcome::{Outcome, Rejection},
+    party::PartyId,
     redacted::Redacted,
     root::SealedKey,
     spiffe::Name,
@@ -225,6 +226,9 @@ impl State {
         if let Some(fenced_at) = fenced_at {
             self.federation.start_staleness_limits(fenced_at);
         }
+
+        // The old primary stays a member, so its workloads keep receiving the trust bundle.
+        self.roots.remove_party(change, &PartyId::Datacenter(id.from.clone()));
         Ok(())
     }
 

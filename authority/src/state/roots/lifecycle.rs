@@ -123,12 +123,14 @@ impl RootsState {
             former_server_roots: _,
             succession_key: _,
             acknowledgements: _,
-            parties: _,
             partner_polling: _,
             bundle_version: _,
+            // The call below updates the former primaries.
+            parties: _,
         } = self;
 
         let bundle = mesh.bundle();
+        self.report_former_primaries(change);
 
         // Only the former primary knew the issuers under the roots that have been pruned.
         for id in self.trusted_roots(cluster) {

@@ -164,6 +164,33 @@ impl RootsState {
         }
     }
 
+    /// Records the workloads of a former primary, which may still run until their certificates expire.
+    pub(in crate::state) fn add_former_primary(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        name: &Name,
+    ) {
+        let id = PartyId::Datacenter(name.clone());
+        let last_expiry = self.latest_leaf_expiry(change.now);
+
+        // A record from an earlier loss of the same datacenter has outdated roots.
+        self.remove_party(change, &id);
+        self.add_party(change, cluster, id.clone(), last_expiry);
+
+        // The new primary reports these workloads, and one dismissal there must end the report.
+        if cluster.primary().is_some() {
+            self.dismiss_party(change, &id);
+        }
+    }
+
+    /// Starts reporting the former primaries that this datacenter has recorded as a secondary.
+    pub(super) fn report_former_primaries(&mut self, change: &mut ApplyContext) {
+        for party in self.parties.clone().all().filter(|party| matches!(party.id, PartyId::Datacenter(_))) {
+            self.put_party(change, PartyRecord { is_dismissed: false, ..party.clone() });
+        }
+    }
+
     pub(in crate::state) fn remove_former_primaries(&mut self, change: &mut ApplyContext) {
         for party in self.parties.clone().all().filter(|party| matches!(party.id, PartyId::Datacenter(_))) {
             self.remove_party(change, &party.id);
