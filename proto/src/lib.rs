@@ -49,9 +49,23 @@ pub mod catalog {
     tonic::include_proto!("carrack.catalog.v1");
 }
 
-/// Envoy's Secret Discovery Service (SDS).
-pub mod envoy_secrets {
-    tonic::include_proto!("envoy.service.secret.v3");
+pub use self::xds::{endpoint::v3 as envoy_endpoints, secret::v3 as envoy_secrets};
+
+/// These modules mirror the protobuf packages, because the generated EDS code refers to SDS messages by relative path.
+mod xds {
+    pub(crate) mod secret {
+        /// Envoy's Secret Discovery Service (SDS).
+        pub mod v3 {
+            tonic::include_proto!("envoy.service.secret.v3");
+        }
+    }
+
+    pub(crate) mod endpoint {
+        /// Envoy's Endpoint Discovery Service (EDS).
+        pub mod v3 {
+            tonic::include_proto!("envoy.service.endpoint.v3");
+        }
+    }
 }
 
 /// Envoy's external authorization service (`ext_authz`).

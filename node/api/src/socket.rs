@@ -1,12 +1,14 @@
 //! The agent's Unix socket. Programs on the host obtain their identity here without a token or a file, through the
-//! SPIFFE Workload API or Envoy's secret discovery service (SDS). Envoy also sends its authorization checks here. The
-//! kernel's peer credentials identify the caller, and binding rules determine its identity.
+//! SPIFFE Workload API or Envoy's secret discovery service (SDS). Envoy also sends its authorization checks here, and
+//! proxies discover the addresses of their upstreams. The kernel's peer credentials identify the caller, and binding
+//! rules determine its identity.
 
 pub mod authority_header;
 pub mod callers;
 mod changes;
 mod connection;
 mod discovery;
+mod eds;
 mod endpoint_watch;
 mod ext_authz;
 mod identities;
@@ -14,6 +16,7 @@ mod jwt_svids;
 mod registration;
 mod sds;
 mod workload_api;
+mod xds;
 
 use std::{io, path::Path, sync::Arc};
 
@@ -24,22 +27,27 @@ use carrack_base::{
 };
 use carrack_proto::{
     catalog::discovery_server::DiscoveryServer, envoy_auth::authorization_server::AuthorizationServer,
+    envoy_endpoints::endpoint_discovery_service_server::EndpointDiscoveryServiceServer,
     envoy_secrets::secret_discovery_service_server::SecretDiscoveryServiceServer,
     socket::connections_server::ConnectionsServer, workload::spiffe_workload_api_server::SpiffeWorkloadApiServer,
 };
 use tokio::sync::watch;
 use tonic::{Request, Status, service::Routes};
 
-pub use self::sds::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS, ROOTS_BY_DOMAIN};
 use self::{
     callers::{CallerAuthentication, Callers, IdentityError},
     changes::Connections,
     connection::{Listener, accept},
     discovery::Discovery,
+    eds::EndpointDiscovery,
     ext_authz::Authorization,
     identities::Identities,
     sds::Secrets,
     workload_api::WorkloadApi,
+};
+pub use self::{
+    eds::{EndpointResource, OVERPROVISIONING_PERCENT},
+    sds::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS, ROOTS_BY_DOMAIN},
 };
 use super::{grpc::host_server, http::agent_api::AgentApiState};
 
@@ -85,6 +93,7 @@ impl Socket {
     pub async fn serve(self, mut stopped: watch::Receiver<bool>) {
         let Self { listener, identities } = self;
         let secrets = SecretDiscoveryServiceServer::new(Secrets::new(identities.clone()));
+        let endpoints = EndpointDiscoveryServiceServer::new(EndpointDiscovery::new(identities.clone()));
         let authorization = AuthorizationServer::new(Authorization::new(identities.clone()));
         let connections = ConnectionsServer::new(Connections::new(identities.clone()));
         let discovery = DiscoveryServer::new(Discovery::new(identities.clone()));
@@ -92,6 +101,7 @@ impl Socket {
             .add_service(connections)
             .add_service(discovery.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(secrets.max_decoding_message_size(REQUEST_BYTES_MAX))
+            .add_service(endpoints.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(authorization.max_decoding_message_size(REQUEST_BYTES_MAX));
 
         let serving = host_server().add_routes(routes).serve_with_incoming(accept(listener));

@@ -29,12 +29,12 @@ use self::resources::{Resources, is_trust_bundle};
 use super::{
     identities::{Identities, Identity},
     peer_caller,
+    xds::ResourceType,
 };
 use crate::rpcs::{RpcStream, rpcs};
 
-const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
-/// Maximum number of secrets that one stream may request.
-const NAMES_MAX: usize = 64;
+const SECRET: ResourceType =
+    ResourceType { url: "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret", plural: "secrets" };
 /// How long the agent waits for the first request of a caller without a certificate, before it refuses the stream.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -76,12 +76,7 @@ fn metadata_flag(node: &Node, key: &str) -> Option<bool> {
 }
 
 fn response(secrets: &[Secret], version: u64) -> DiscoveryResponse {
-    DiscoveryResponse {
-        version_info: version.to_string(),
-        resources: secrets.iter().map(|secret| pack_any(SECRET, secret)).collect(),
-        type_url: SECRET.into(),
-        nonce: version.to_string(),
-    }
+    SECRET.response(secrets.iter().map(|secret| pack_any(SECRET.url, secret)).collect(), version)
 }
 
 /// The state of one SDS stream after its first request.
@@ -267,18 +262,6 @@ async fn crls_changed(subscription: Option<&Subscription>) {
     crls.next(sent_crls.as_ref()).await;
 }
 
-fn check(request: &DiscoveryRequest) -> Result<(), Status> {
-    if !request.type_url.is_empty() && request.type_url != SECRET {
-        return Err(Status::invalid_argument(format!("unsupported resource type; only {SECRET} is served")));
-    }
-    if request.resource_names.len() > NAMES_MAX {
-        return Err(Status::invalid_argument(format!(
-            "the request names more than {NAMES_MAX} secrets, which is the limit for one stream"
-        )));
-    }
-    Ok(())
-}
-
 impl secret_discovery_service_server::SecretDiscoveryService for Secrets {
     type StreamSecretsStream = RpcStream<DiscoveryResponse>;
 
@@ -319,7 +302,7 @@ impl Secrets {
 
                 if let Some(request) = request {
                     let Some(request) = request? else { break };
-                    check(&request)?;
+                    SECRET.check(&request)?;
                     if let Some(error) = &request.error_detail {
                         let error = Redacted::new(&error.message);
                         log::error!(%caller, %error, "Envoy rejected an SDS secret and keeps using the previous one");
@@ -350,7 +333,7 @@ impl Secrets {
     async fn fetch_secrets(&self, request: Request<DiscoveryRequest>) -> Result<Response<DiscoveryResponse>, Status> {
         let caller = peer_caller(&request)?;
         let request = request.into_inner();
-        check(&request)?;
+        SECRET.check(&request)?;
         if request.node.as_ref().is_some_and(wants_crls) {
             return Err(Status::invalid_argument("CRLs must be acknowledged, so request them with StreamSecrets"));
         }
