@@ -1,5 +1,5 @@
 //! `carrack envoy bootstrap`: generates an Envoy configuration for a service's sidecar proxy. Envoy gets certificates
-//! (SDS) and authorization decisions (`ext_authz`) from the agent.
+//! (SDS), authorization decisions (`ext_authz`) and the addresses of registered instances (EDS) from the agent.
 
 mod clusters;
 mod upstreams;
@@ -146,12 +146,17 @@ fn agent_grpc_service() -> Value {
     json!({ "envoy_grpc": { "cluster_name": AGENT }, "timeout": "5s" })
 }
 
-fn secret(name: &str) -> Value {
+/// Builds the configuration source for the agent's discovery services.
+fn agent_config_source() -> Value {
     // By default Envoy waits up to 30 s before it reconnects to a restarted agent, and misses updates for that long.
     let retry_policy = json!({ "retry_back_off": { "base_interval": "0.25s", "max_interval": "2s" } });
     let service = json!({ "envoy_grpc": { "cluster_name": AGENT, "retry_policy": retry_policy } });
     let source = json!({ "api_type": "GRPC", "transport_api_version": "V3", "grpc_services": [service] });
-    json!({ "name": name, "sds_config": { "resource_api_version": "V3", "api_config_source": source } })
+    json!({ "resource_api_version": "V3", "api_config_source": source })
+}
+
+fn secret(name: &str) -> Value {
+    json!({ "name": name, "sds_config": agent_config_source() })
 }
 
 /// Builds a validation context that accepts every identity of the local and federated trust domains. `ext_authz`
@@ -202,7 +207,6 @@ impl BootstrapArgs {
         let service = &self.service.resolve_in(selection)?;
         let mesh = &self.mesh;
         let upstreams = mesh.resolve_upstreams(selection)?;
-        upstreams.iter().try_for_each(upstreams::require_addresses)?;
 
         let mut listeners = Vec::new();
         let mut clusters = vec![agent(&mesh.socket(environment)?.display().to_string())];
@@ -404,6 +408,20 @@ mod tests {
                 names(&configuration, "clusters")[2..],
                 ["upstream_n_b@dc2", "upstream_n_b@dc3", "upstream_n_b"]
             );
+        }
+    }
+
+    #[test]
+    fn a_catalog_upstream_uses_eds_and_verifies_the_same_identity() {
+        let catalog = printed(&["--upstream=a=127.0.0.1:1", "--upstream=n/b=127.0.0.1:2@dc1,dc2/catalog@dc3/h:1"]);
+        let listed = printed(&["--upstream=a=127.0.0.1:1@h:1", "--upstream=n/b=127.0.0.1:2@dc1,dc2,dc3/h:1"]);
+        assert_eq!(names(&catalog, "clusters"), names(&listed, "clusters"));
+
+        for (index, resource) in (1_usize..).zip([Some("a"), Some("n/b@dc1"), Some("n/b@dc2"), None]) {
+            let cluster = &catalog["static_resources"]["clusters"][index];
+            assert_eq!(cluster["eds_cluster_config"]["service_name"].as_str(), resource);
+            assert_eq!(cluster["load_assignment"].is_null(), resource.is_some());
+            assert_eq!(cluster["transport_socket"], listed["static_resources"]["clusters"][index]["transport_socket"]);
         }
     }
 

@@ -3,10 +3,11 @@
 
 use std::net::IpAddr;
 
+use carrack_api::socket::{EndpointResource, OVERPROVISIONING_PERCENT};
 use carrack_base::address::Address;
 use serde_json::{Value, json};
 
-use super::extension;
+use super::{agent_config_source, extension};
 
 /// Idle seconds before the first keep-alive probe.
 const KEEPALIVE_IDLE: u32 = 30;
@@ -14,17 +15,17 @@ const KEEPALIVE_IDLE: u32 = 30;
 const KEEPALIVE_INTERVAL: u32 = 10;
 /// Unanswered probes after which the kernel closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
-/// Connection attempts for a DNS name, whose number of addresses is unknown when the configuration is generated.
-const ATTEMPTS_PER_NAME: usize = 16;
+/// Connection attempts for a DNS name or a service in the catalog, whose number of addresses is unknown when the
+/// configuration is generated.
+pub(super) const ATTEMPTS_PER_NAME: usize = 16;
 /// Connection attempts for each IP address of a list. Concurrent connections share one round-robin position, so an
 /// attempt can repeat an address that has not been ejected yet.
 const ATTEMPTS_PER_ADDRESS: usize = 3;
 /// The limit of each circuit breaker. Envoy's defaults are 1,024 connections or requests, and 3 retries.
 const CIRCUIT_BREAKER_LIMIT: u32 = 65_536;
-
-/// A cluster counts as fully healthy while its healthy share times this percentage reaches 100 %. With Envoy's default
-/// of 140, the loss of one of two gateways would send some connections to the next datacenter.
-const OVERPROVISIONING_PERCENT: u32 = 100_000;
+/// How long Envoy delays its startup for a cluster's first list. It still accepts a later list. Without a limit, one
+/// refused upstream would keep every listener closed.
+const FIRST_LIST_TIMEOUT: &str = "5s";
 
 /// The addresses of a cluster.
 pub(super) enum Endpoints<'a> {
@@ -90,16 +91,8 @@ impl<'a> Endpoints<'a> {
         };
         let endpoints: Vec<Value> = endpoints.iter().map(|endpoint| json!({ "endpoint": endpoint })).collect();
 
-        let keepalive = json!({
-            "keepalive_time": KEEPALIVE_IDLE, "keepalive_interval": KEEPALIVE_INTERVAL, "keepalive_probes": KEEPALIVE_PROBES,
-        });
-        let mut cluster = json!({
-            "name": name,
-            "type": if has_names { "STRICT_DNS" } else { "STATIC" },
-            "connect_timeout": "5s",
-            "upstream_connection_options": { "tcp_keepalive": keepalive },
-            "load_assignment": { "cluster_name": name, "endpoints": [{ "lb_endpoints": endpoints }] },
-        });
+        let mut cluster = base_cluster(name, if has_names { "STRICT_DNS" } else { "STATIC" });
+        cluster["load_assignment"] = json!({ "cluster_name": name, "endpoints": [{ "lb_endpoints": endpoints }] });
 
         if has_names {
             // By default Envoy ignores the IPv4 addresses of a name that also has an IPv6 address.
@@ -131,6 +124,29 @@ impl<'a> Endpoints<'a> {
             });
         }
     }
+}
+
+fn base_cluster(name: &str, discovery_type: &str) -> Value {
+    let keepalive = json!({
+        "keepalive_time": KEEPALIVE_IDLE, "keepalive_interval": KEEPALIVE_INTERVAL, "keepalive_probes": KEEPALIVE_PROBES,
+    });
+    json!({
+        "name": name,
+        "type": discovery_type,
+        "connect_timeout": "5s",
+        "upstream_connection_options": { "tcp_keepalive": keepalive },
+    })
+}
+
+/// Builds a cluster that gets its addresses and its overprovisioning factor from the agent.
+pub(super) fn catalog_cluster(name: &str, resource: &EndpointResource) -> Value {
+    let mut source = agent_config_source();
+    source["initial_fetch_timeout"] = FIRST_LIST_TIMEOUT.into();
+
+    let mut cluster = base_cluster(name, "EDS");
+    cluster["eds_cluster_config"] = json!({ "service_name": resource.to_string(), "eds_config": source });
+    add_failover(&mut cluster);
+    cluster
 }
 
 /// Builds a cluster that uses the first of `members` that has a healthy address.

@@ -1,13 +1,13 @@
 //! The Envoy listeners and clusters of upstreams. Each datacenter has its own cluster, because it has its own SNI and
 //! SPIFFE ID, even if the addresses are those of the same gateways.
 
-use carrack_api::socket::ROOTS;
+use carrack_api::socket::{EndpointResource, ROOTS};
 use carrack_authority::spiffe::{Name, TrustDomain};
-use carrack_proxy::{GATEWAY_HANDSHAKES_MAX, Upstream, UpstreamTarget};
+use carrack_proxy::{GATEWAY_HANDSHAKES_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget};
 use serde_json::{Value, json};
 
 use super::{
-    clusters::{Endpoints, failover_cluster},
+    clusters::{ATTEMPTS_PER_NAME, Endpoints, catalog_cluster, failover_cluster},
     extension, listener, secret, tcp_proxy, tls,
 };
 use crate::cli::{error::CliError, proxy::mesh_args::sni_error};
@@ -15,15 +15,6 @@ use crate::cli::{error::CliError, proxy::mesh_args::sni_error};
 /// Returns whether an upstream sends the default SNI, which contains the trust domain.
 pub(super) fn needs_trust_domain(upstream: &Upstream) -> bool {
     upstream.groups.iter().any(|group| group.datacenter.is_some() && group.sni.is_none())
-}
-
-/// Refuses an upstream from the catalog, because the configuration has only static clusters.
-pub(super) fn require_addresses(upstream: &Upstream) -> Result<(), CliError> {
-    if upstream.uses_catalog() {
-        let message = format!("Envoy cannot get the addresses of the upstream {} from the catalog", upstream.target);
-        return Err(CliError::usage(message, "list them as in SERVICE=LISTEN@REMOTE, or use `carrack proxy`"));
-    }
-    Ok(())
 }
 
 /// Builds the listener and the clusters of one of the service's upstreams.
@@ -36,11 +27,7 @@ pub(super) fn build(
     let name = upstream_name(upstream, all_upstreams);
     let mut clusters = Vec::new();
     for group in &upstream.groups {
-        let endpoints = Endpoints::for_upstream(group.remotes.listed());
-        let mut cluster = match group.datacenter.as_ref().filter(|_| upstream.groups.len() > 1) {
-            Some(datacenter) => endpoints.failover_member(&format!("{name}@{datacenter}")),
-            None => endpoints.cluster(&name),
-        };
+        let mut cluster = group_cluster(&name, upstream, group);
 
         let validation = upstream_validation(&upstream.target, group.datacenter.as_ref());
         let mut context = json!({ "common_tls_context": tls(service, &validation) });
@@ -62,10 +49,32 @@ pub(super) fn build(
     Ok((listener(&name, upstream.listen, &filter_chain), clusters))
 }
 
+/// Builds the cluster for one group of an upstream's addresses, without its TLS settings.
+fn group_cluster(upstream_name: &str, upstream: &Upstream, group: &RemoteGroup) -> Value {
+    let failover_datacenter = group.datacenter.as_ref().filter(|_| upstream.groups.len() > 1);
+    let name = match failover_datacenter {
+        Some(datacenter) => format!("{upstream_name}@{datacenter}"),
+        None => upstream_name.to_owned(),
+    };
+
+    if let (UpstreamTarget::Service(service), Remotes::Catalog) = (&upstream.target, &group.remotes) {
+        let resource = EndpointResource { service: service.clone(), datacenter: group.datacenter.clone() };
+        return catalog_cluster(&name, &resource);
+    }
+
+    let endpoints = Endpoints::for_upstream(group.remotes.listed());
+    if failover_datacenter.is_some() { endpoints.failover_member(&name) } else { endpoints.cluster(&name) }
+}
+
 /// Returns the number of attempts for one connection, or `None` if a retry would be useless.
 fn connect_attempts(upstream: &Upstream) -> Option<usize> {
     let addresses: Vec<String> = upstream.groups.iter().flat_map(|group| group.remotes.listed().to_vec()).collect();
-    let attempts = Endpoints::for_upstream(&addresses).connect_attempts();
+    let mut attempts = Endpoints::for_upstream(&addresses).connect_attempts();
+
+    if upstream.uses_catalog() {
+        let catalog_groups = upstream.groups.iter().filter(|group| group.remotes == Remotes::Catalog).count();
+        attempts = Some(attempts.unwrap_or(1) + catalog_groups * ATTEMPTS_PER_NAME);
+    }
 
     // With SNI, even a single address can be a gateway that leads to several instances.
     let sends_sni = upstream.groups.iter().any(|group| group.datacenter.is_some() || group.sni.is_some());
