@@ -2,6 +2,7 @@
 //! the authorization decisions. This file has the fixtures.
 
 mod addresses;
+mod catalog;
 mod datacenters;
 mod federation;
 mod requests;
@@ -13,7 +14,7 @@ use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Write},
     net::{SocketAddr, TcpListener, TcpStream},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     thread,
 };
@@ -67,31 +68,9 @@ impl Mesh {
         self.edited_envoy(service, arguments, |_| {})
     }
 
-    /// Starts an Envoy after `edit` has changed its configuration, and waits until it listens.
     #[track_caller]
     fn edited_envoy(&self, service: &str, arguments: &[&str], edit: impl FnOnce(&mut Value)) -> Envoy {
-        let admin = free_address();
-        let address_flags = ["--admin", &admin.to_string(), "--socket", &self.socket.display().to_string()];
-        let mut configuration =
-            Carrack::new([&["envoy", "bootstrap", service], &address_flags[..], arguments].concat())
-                .run()
-                .expect_json();
-        edit(&mut configuration);
-        let file = self.write(&format!("{service}-{}.json", admin.port()), &configuration.to_string());
-
-        let log = PathBuf::from(&file).with_extension("log");
-        let python = Python::with_clients().expect("failed to install the third-party clients");
-        let mut command = Command::new(python.path().with_file_name("envoy"));
-        command.args(["-c", &file, "--disable-hot-restart", "--concurrency", "1"]);
-        let process = command.stderr(File::create(&log).expect("failed to create a log file")).spawn();
-        let mut envoy =
-            Envoy { process: Killed(process.expect("failed to start Envoy")), admin: Http::new(admin), log };
-
-        wait::until("Envoy to be ready", || {
-            assert!(matches!(envoy.process.0.try_wait(), Ok(None)), "Envoy has exited: {}", envoy.log());
-            wait::holds(envoy.count("listener_manager.workers_started")? == 1, || envoy.log())
-        });
-        envoy
+        Envoy::start(&self.socket, service, arguments, edit)
     }
 
     /// Starts an Envoy for `web` in front of `program`, and returns it with its address.
@@ -123,6 +102,34 @@ pub(crate) struct Envoy {
 }
 
 impl Envoy {
+    /// Starts an Envoy after `edit` has changed its configuration, and waits until it listens.
+    /// Its files are in the directory of `socket`.
+    #[track_caller]
+    fn start(socket: &Path, service: &str, arguments: &[&str], edit: impl FnOnce(&mut Value)) -> Self {
+        let admin = free_address();
+        let address_flags = ["--admin", &admin.to_string(), "--socket", &socket.display().to_string()];
+        let mut configuration =
+            Carrack::new([&["envoy", "bootstrap", service], &address_flags[..], arguments].concat())
+                .run()
+                .expect_json();
+        edit(&mut configuration);
+        let file = socket.with_file_name(format!("{service}-{}.json", admin.port()));
+        fs::write(&file, configuration.to_string()).expect("failed to write Envoy's configuration");
+
+        let log = file.with_extension("log");
+        let python = Python::with_clients().expect("failed to install the third-party clients");
+        let mut command = Command::new(python.path().with_file_name("envoy"));
+        command.arg("-c").arg(&file).args(["--disable-hot-restart", "--concurrency", "1"]);
+        let process = command.stderr(File::create(&log).expect("failed to create a log file")).spawn();
+        let mut envoy = Self { process: Killed(process.expect("failed to start Envoy")), admin: Http::new(admin), log };
+
+        wait::until("Envoy to be ready", || {
+            assert!(matches!(envoy.process.0.try_wait(), Ok(None)), "Envoy has exited: {}", envoy.log());
+            wait::holds(envoy.count("listener_manager.workers_started")? == 1, || envoy.log())
+        });
+        envoy
+    }
+
     fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
