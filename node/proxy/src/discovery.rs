@@ -55,4 +55,4 @@ impl From<Status> for DiscoveryError {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

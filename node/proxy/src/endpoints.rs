@@ -15,6 +15,7 @@ use std::{
 
 use carrack_authority::spiffe::Name;
 use carrack_base::{
+    config::networks::Networks,
     log,
     network::relay::{BoxedRelayStream, RelayNetwork},
     tls::mesh::CertificateRejected,
@@ -111,6 +112,11 @@ impl Endpoints {
                 endpoints.update_catalog_group(group, list);
             }
         }
+    }
+
+    /// Limits the groups that already watch the catalog to addresses in `networks`, from the next attempt on.
+    pub(super) fn restrict_catalog(&self, networks: &Arc<Networks>) {
+        self.lock().catalog_groups.values_mut().for_each(|instances| instances.restrict(networks.clone()));
     }
 
     fn add_catalog_group(&self, group: usize, service: Name, seed: ShuffleSeed) {
@@ -310,4 +316,4 @@ pub(super) async fn within_timeout<T>(operation: impl Future<Output = io::Result
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,11 +1,17 @@
 //! A gateway forwards TLS connections to the addresses that its route table lists for their SNI. It does not terminate
 //! TLS, so it has no key, and the proxies at both ends still verify and authorize each other.
+//!
+//! With an agent's socket, a gateway can also register itself, and find the addresses in the catalog.
 
+mod catalog;
+mod catalog_routes;
 mod loops;
 mod metrics;
 mod pending_hellos;
+mod registration;
 mod route_file;
 mod route_table;
+mod service_name;
 
 use std::{collections::BTreeMap, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -26,11 +32,18 @@ use tokio::{
     time::timeout,
 };
 
-pub use self::route_table::{RouteTable, RouteTableError};
 use self::{
+    catalog::CatalogClient,
+    catalog_routes::TooManyLookups,
     loops::LoopDetector,
     metrics::{GatewayMetrics, RouteMetrics},
     pending_hellos::PendingHellos,
+    service_name::requested_service,
+};
+pub use self::{
+    catalog::CatalogOptions,
+    registration::GatewayRegistration,
+    route_table::{Destination, RouteTable, RouteTableError},
 };
 use crate::{
     accept::{ConnectionTracker, serve_connections},
@@ -62,6 +75,10 @@ enum Refusal {
     MissingName,
     #[error("the route table has no route for {0}")]
     UnknownName(String),
+    #[error("{0} names no routable service; a catalog route needs SERVICE.NAMESPACE, and excludes mesh-gateway")]
+    NotAService(String),
+    #[error("cannot look up {0} in the catalog: {1}")]
+    LookupLimit(String, TooManyLookups),
     #[error("a connection for {0} has reached this gateway twice; check the route tables of all gateways for a loop")]
     Loop(String),
     #[error("no destination of {0} responded: {1}")]
@@ -80,7 +97,8 @@ impl Refusal {
             Self::Slow => "slow",
             Self::NotTls(_) => "not_tls",
             Self::MissingName => "missing_name",
-            Self::UnknownName(_) => "unknown_name",
+            Self::UnknownName(_) | Self::NotAService(_) => "unknown_name",
+            Self::LookupLimit(..) => "lookup_limit",
             Self::Loop(_) => "loop",
             Self::Unreachable(..) | Self::EmptyRoute(_) => "unreachable",
             Self::Stalled => "stalled",
@@ -89,7 +107,9 @@ impl Refusal {
 }
 
 struct Route {
-    addresses: Vec<String>,
+    name: String,
+    destination: Destination,
+    /// The addresses that the route file lists. A catalog route has none.
     endpoints: Arc<Endpoints>,
     metrics: RouteMetrics,
 }
@@ -105,6 +125,7 @@ struct Forwarded {
 pub struct Gateway {
     network: Arc<dyn RelayNetwork>,
     routes: ArcSwap<BTreeMap<String, Arc<Route>>>,
+    catalog: Option<CatalogClient>,
     permits: Arc<Semaphore>,
     connections: ConnectionTracker,
     pending: PendingHellos,
@@ -115,7 +136,18 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn new(network: Arc<dyn RelayNetwork>, table: &RouteTable, connections_max: usize) -> Arc<Self> {
+        Self::with_catalog(network, table, connections_max, None)
+    }
+
+    /// Without `catalog`, a catalog route has no addresses. With it, the caller must also run [`Self::run_catalog`].
+    pub fn with_catalog(
+        network: Arc<dyn RelayNetwork>,
+        table: &RouteTable,
+        connections_max: usize,
+        catalog: Option<CatalogOptions>,
+    ) -> Arc<Self> {
         let gateway = Self {
+            catalog: catalog.map(|options| CatalogClient::new(network.clone(), options)),
             network,
             routes: ArcSwap::default(),
             permits: Arc::new(Semaphore::new(connections_max)),
@@ -131,13 +163,22 @@ impl Gateway {
 
     /// Replaces the routes for new connections. An unchanged route keeps the health of its addresses.
     pub fn set_routes(&self, table: &RouteTable) {
+        if let Some(catalog) = &self.catalog {
+            let networks = table.catalog_routes().map(|(name, networks)| (name.clone(), networks.clone()));
+            catalog.routes().set_routes(networks.collect());
+        }
+
         let former = self.routes.load();
-        let routes = table.iter().map(|(name, addresses)| {
-            let unchanged = former.get(name).filter(|route| route.addresses == *addresses).cloned();
+        let routes = table.iter().map(|(name, destination)| {
+            let unchanged = former.get(name).filter(|route| route.destination == *destination).cloned();
             let route = unchanged.unwrap_or_else(|| {
-                let endpoints =
-                    Endpoints::new(self.network.clone(), &[(name.as_str(), &addresses[..])], Selection::Distant);
-                Arc::new(Route { addresses: addresses.clone(), endpoints, metrics: self.metrics.add_route(name) })
+                let endpoints = Endpoints::new(
+                    self.network.clone(),
+                    &[(name.as_str(), destination.addresses())],
+                    Selection::Distant,
+                );
+                let metrics = self.metrics.add_route(name);
+                Arc::new(Route { name: name.clone(), destination: destination.clone(), endpoints, metrics })
             });
             (name.clone(), route)
         });
@@ -161,6 +202,19 @@ impl Gateway {
         .await;
     }
 
+    /// Maintains the registration and the subscriptions until the future is dropped. The listener must be open.
+    pub async fn run_catalog(self: Arc<Self>) {
+        if let Some(catalog) = &self.catalog {
+            catalog.run().await;
+        }
+    }
+
+    /// Deregisters the gateway, and keeps accepting clients for a part of `drain_timeout`. Returns that part.
+    pub async fn deregister(&self, drain_timeout: Duration) -> Duration {
+        let Some(catalog) = &self.catalog else { return Duration::ZERO };
+        catalog.deregister(drain_timeout).await
+    }
+
     /// Makes `/readyz` fail, and ends [`Self::run`] after at most one more connection.
     pub fn mark_stopping(&self) {
         self.permits.close();
@@ -174,17 +228,24 @@ impl Gateway {
     /// Returns the router for `/metrics`, `/livez` and `/readyz`.
     pub fn monitoring_router(self: &Arc<Self>) -> Router {
         let gateway = self.clone();
-        let permits = self.permits.clone();
-        let ready = move || {
-            std::future::ready(if permits.is_closed() || permits.available_permits() == 0 {
-                (StatusCode::SERVICE_UNAVAILABLE, "the gateway is stopping, or has reached its connection limit\n")
-            } else {
-                (StatusCode::OK, "ok\n")
-            })
-        };
+        let ready = move || std::future::ready(gateway.readiness());
 
+        let gateway = self.clone();
         let router = super::metrics::router(move || gateway.metrics.text());
         router.route("/livez", get(async || "ok\n")).route("/readyz", get(ready))
+    }
+
+    fn readiness(&self) -> (StatusCode, String) {
+        let is_stopping = self.permits.is_closed() || self.catalog.as_ref().is_some_and(CatalogClient::is_deregistered);
+        if is_stopping || self.permits.available_permits() == 0 {
+            let reason = "the gateway is stopping, or has reached its connection limit\n";
+            return (StatusCode::SERVICE_UNAVAILABLE, reason.into());
+        }
+
+        match self.catalog.as_ref().map_or(Ok(()), CatalogClient::check_registered) {
+            Ok(()) => (StatusCode::OK, "ok\n".into()),
+            Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("the gateway is not registered: {reason}\n")),
+        }
     }
 
     async fn serve(self: Arc<Self>, mut client: BoxedRelayStream, from: SocketAddr) {
@@ -204,15 +265,25 @@ impl Gateway {
         let name = hello.server_name.as_deref().ok_or(Refusal::MissingName)?;
         let route = route_table::find(&self.routes.load(), name).cloned();
         let route = route.ok_or_else(|| Refusal::UnknownName(name.into()))?;
-        if route.addresses.is_empty() {
-            return Err(Refusal::EmptyRoute(name.into()));
-        }
+        let endpoints = self.find_endpoints(&route, &hello, name)?;
 
         let visit = self.loops.enter(&hello.records).ok_or_else(|| Refusal::Loop(name.into()))?;
-        let connected = route.endpoints.connect(|stream, _| within_timeout(send_hello(stream, &hello.records))).await;
+        let connected = endpoints.connect(|stream, _| within_timeout(send_hello(stream, &hello.records))).await;
         let (destination, response) = connected.map_err(|error| Refusal::Unreachable(name.into(), error))?;
         visit.succeed();
         Ok(Forwarded { route, hello, destination, response })
+    }
+
+    fn find_endpoints(&self, route: &Route, hello: &ClientHello, name: &str) -> Result<Arc<Endpoints>, Refusal> {
+        match (&route.destination, &self.catalog) {
+            (Destination::Addresses(addresses), _) if !addresses.is_empty() => Ok(route.endpoints.clone()),
+            (Destination::Catalog { .. }, Some(catalog)) => {
+                let service = requested_service(hello, &route.name).ok_or_else(|| Refusal::NotAService(name.into()))?;
+                let endpoints = catalog.routes().endpoints(&route.name, &service);
+                endpoints.map_err(|error| Refusal::LookupLimit(name.into(), error))
+            }
+            _ => Err(Refusal::EmptyRoute(name.into())),
+        }
     }
 
     async fn forward(&self, client: BoxedRelayStream, from: SocketAddr, forwarded: Forwarded) -> io::Result<()> {
@@ -243,7 +314,7 @@ impl Gateway {
     async fn refuse(&self, mut client: BoxedRelayStream, from: SocketAddr, refusal: &Refusal) -> io::Result<()> {
         self.record_refusal(from, refusal);
 
-        if matches!(refusal, Refusal::MissingName | Refusal::UnknownName(_)) {
+        if matches!(refusal, Refusal::MissingName | Refusal::UnknownName(_) | Refusal::NotAService(_)) {
             client.write_all(&UNRECOGNIZED_NAME_ALERT).await?;
             client.shutdown().await?;
         }

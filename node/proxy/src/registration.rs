@@ -11,6 +11,7 @@ use carrack_proto::catalog::Registration;
 use tokio::{sync::watch, time::sleep};
 
 use self::check::{ApplicationCheck, CheckResult};
+pub(crate) use self::options::registered_address;
 pub use self::options::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration};
 use crate::{discovery::Registrar, health::Health};
 

@@ -52,6 +52,10 @@ impl Subscription {
         &self.service
     }
 
+    pub(crate) fn current(&self) -> watch::Ref<'_, EndpointList> {
+        self.lists.borrow()
+    }
+
     pub(crate) fn lists(&self) -> watch::Receiver<EndpointList> {
         self.lists.clone()
     }
@@ -69,11 +73,17 @@ pub(crate) struct Subscriptions {
     by_service: BTreeMap<Name, Weak<Subscription>>,
     /// Each subscription holds one strong reference to its connection.
     connections: Vec<Weak<Connection>>,
+    logs_changes: bool,
 }
 
 impl Subscriptions {
     pub(crate) fn new(socket: AgentSocket) -> Self {
-        Self { socket, by_service: BTreeMap::new(), connections: Vec::new() }
+        Self { socket, by_service: BTreeMap::new(), connections: Vec::new(), logs_changes: true }
+    }
+
+    /// For names that untrusted clients choose. The caller must report [`EndpointList::error`], with a rate limit.
+    pub(crate) fn without_logs(socket: AgentSocket) -> Self {
+        Self { logs_changes: false, ..Self::new(socket) }
     }
 
     pub(crate) fn subscribe(&mut self, service: &Name) -> Arc<Subscription> {
@@ -83,7 +93,13 @@ impl Subscriptions {
 
         let (sender, lists) = watch::channel(EndpointList::default());
         let connection = self.connection_with_free_stream();
-        let watcher = ServiceWatcher { socket: self.socket.clone(), connection, service: service.clone(), sender };
+        let watcher = ServiceWatcher {
+            socket: self.socket.clone(),
+            connection,
+            service: service.clone(),
+            sender,
+            logs_changes: self.logs_changes,
+        };
         let task = tokio::spawn(watcher.run()).abort_handle();
         let subscription = Arc::new(Subscription { service: service.clone(), lists, task });
 
@@ -112,6 +128,7 @@ struct ServiceWatcher {
     connection: Arc<Connection>,
     service: Name,
     sender: watch::Sender<EndpointList>,
+    logs_changes: bool,
 }
 
 impl ServiceWatcher {
@@ -119,7 +136,9 @@ impl ServiceWatcher {
         loop {
             let Err(error) = self.watch_once().await;
 
-            if self.sender.send_if_modified(|list| list.error.replace(error.clone()).as_ref() != Some(&error)) {
+            let is_new =
+                self.sender.send_if_modified(|list| list.error.replace(error.clone()).as_ref() != Some(&error));
+            if is_new && self.logs_changes {
                 let service = self.service.as_str();
                 log::warn!(service, %error, "cannot watch a service's instances; retrying, and keeping any known addresses");
             }
@@ -146,6 +165,13 @@ impl ServiceWatcher {
         let previous = self.sender.borrow().clone();
         let endpoints = next_endpoints(previous.endpoints.as_deref().unwrap_or_default(), received, continuity);
 
+        if self.logs_changes {
+            self.log_change(previous, &endpoints);
+        }
+        self.sender.send_replace(EndpointList { endpoints: Some(endpoints.into()), error: None });
+    }
+
+    fn log_change(&self, previous: EndpointList, endpoints: &[Endpoint]) {
         let service = self.service.as_str();
         let was_empty = previous.endpoints.is_some_and(|endpoints| endpoints.is_empty());
         if endpoints.is_empty() && !was_empty {
@@ -153,7 +179,5 @@ impl ServiceWatcher {
         } else if previous.error.is_some() || (was_empty && !endpoints.is_empty()) {
             log::info!(service, instances = endpoints.len(), "received a service's instances");
         }
-
-        self.sender.send_replace(EndpointList { endpoints: Some(endpoints.into()), error: None });
     }
 }

@@ -44,14 +44,14 @@ type RegisterCall = (Streaming<Registration>, Responder<RegistrationState>);
 
 /// Collects the calls, so that a test can respond to them.
 #[derive(Clone, Default)]
-struct MockAgent {
-    watches: Arc<Mutex<Vec<Responder<Endpoints>>>>,
+pub(crate) struct MockAgent {
+    pub(crate) watches: Arc<Mutex<Vec<Responder<Endpoints>>>>,
     registrations: Arc<Mutex<Vec<RegisterCall>>>,
     connections: Arc<Mutex<JoinSet<bool>>>,
 }
 
 impl MockAgent {
-    fn socket(&self) -> AgentSocket {
+    pub(crate) fn socket(&self) -> AgentSocket {
         AgentSocket { path: "/mock".into(), sockets: Arc::new(self.clone()) }
     }
 
@@ -101,7 +101,7 @@ impl Discovery for MockAgent {
     }
 }
 
-async fn wait_until(condition: impl Fn() -> bool) {
+pub(crate) async fn wait_until(condition: impl Fn() -> bool) {
     let polling = async {
         while !condition() {
             sleep(Duration::from_millis(10)).await;
@@ -110,12 +110,12 @@ async fn wait_until(condition: impl Fn() -> bool) {
     timeout(Duration::from_secs(60), polling).await.expect("the condition did not become true");
 }
 
-async fn next_call<T>(calls: &Mutex<Vec<T>>) -> T {
+pub(crate) async fn next_call<T>(calls: &Mutex<Vec<T>>) -> T {
     wait_until(|| !calls.lock().unwrap().is_empty()).await;
     calls.lock().unwrap().remove(0)
 }
 
-fn service(number: usize) -> Name {
+pub(crate) fn service(number: usize) -> Name {
     Name::parse("service", &format!("web{number}")).unwrap()
 }
 

@@ -1,11 +1,12 @@
 //! A group whose addresses come from the catalog.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use carrack_authority::{
     catalog::{Endpoint, EndpointHealth},
     spiffe::Name,
 };
+use carrack_base::config::networks::Networks;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
@@ -32,6 +33,8 @@ pub(super) enum NoAddress<'a> {
     Empty(&'a Name),
     #[error("every instance of {0} fails its health check; see `carrack service list {0}`")]
     AllCritical(&'a Name),
+    #[error("no healthy instance of {0} is in the route's networks; compare them with `carrack service list {0}`")]
+    OutsideNetworks(&'a Name),
 }
 
 #[derive(Clone, Copy)]
@@ -46,22 +49,40 @@ pub(super) struct CatalogGroup {
     seed: ShuffleSeed,
     created_at: Instant,
     list: EndpointList,
-    /// The endpoints of `list` that are not critical.
+    /// `None` allows every address.
+    networks: Option<Arc<Networks>>,
+    /// The endpoints of `list` that are allowed and not critical.
     usable: BTreeMap<SocketAddr, UsableInstance>,
 }
 
 impl CatalogGroup {
     pub(super) fn new(service: Name, seed: ShuffleSeed) -> Self {
-        Self { service, seed, created_at: Instant::now(), list: EndpointList::default(), usable: BTreeMap::new() }
+        Self {
+            service,
+            seed,
+            created_at: Instant::now(),
+            list: EndpointList::default(),
+            networks: None,
+            usable: BTreeMap::new(),
+        }
     }
 
     /// Replaces the list. An address that stays usable keeps its backoff and its turn.
     pub(super) fn update(&mut self, list: EndpointList) {
         let endpoints = list.endpoints.as_deref().unwrap_or_default();
-        let usable = endpoints.iter().filter(|endpoint| endpoint.health != EndpointHealth::Critical);
+        let usable = endpoints.iter().filter(|endpoint| is_healthy(endpoint) && self.is_allowed(endpoint));
 
         self.usable = usable.map(|endpoint| (endpoint.address, self.instance_for(endpoint))).collect();
         self.list = list;
+    }
+
+    pub(super) fn restrict(&mut self, networks: Arc<Networks>) {
+        self.networks = Some(networks);
+        self.update(self.list.clone());
+    }
+
+    fn is_allowed(&self, endpoint: &Endpoint) -> bool {
+        self.networks.as_ref().is_none_or(|networks| networks.contains(endpoint.address.ip()))
     }
 
     fn instance_for(&self, endpoint: &Endpoint) -> UsableInstance {
@@ -103,10 +124,15 @@ impl CatalogGroup {
         }
 
         Err(match (&self.list.error, self.list.endpoints.as_deref()) {
+            (_, Some(endpoints)) if endpoints.iter().any(is_healthy) => NoAddress::OutsideNetworks(&self.service),
             (Some(error), _) => NoAddress::Subscription(&self.service, error),
             (None, None) => NoAddress::NoList(&self.service),
             (None, Some([])) => NoAddress::Empty(&self.service),
             (None, Some(_)) => NoAddress::AllCritical(&self.service),
         })
     }
+}
+
+fn is_healthy(endpoint: &Endpoint) -> bool {
+    endpoint.health != EndpointHealth::Critical
 }

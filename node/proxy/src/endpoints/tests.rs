@@ -32,7 +32,7 @@ enum Fault {
 }
 
 #[derive(Default)]
-struct MockNetwork {
+pub(crate) struct MockNetwork {
     faults: Mutex<BTreeMap<u16, Fault>>,
     /// The ports that every name resolves to. `None` is a resolver that does not respond.
     dns: Mutex<Option<Vec<u16>>>,
@@ -71,11 +71,11 @@ fn endpoints(names: &str, selection: Selection) -> (Arc<MockNetwork>, Arc<Endpoi
     (network.clone(), Endpoints::new(network, &groups, selection))
 }
 
-async fn reach(endpoints: &Arc<Endpoints>) -> io::Result<u16> {
+pub(crate) async fn reach(endpoints: &Arc<Endpoints>) -> io::Result<u16> {
     endpoints.connect(|mut stream, _| async move { stream.read_u16().await }).await
 }
 
-async fn reach_often(endpoints: &Arc<Endpoints>, count: usize) -> Vec<u16> {
+pub(crate) async fn reach_often(endpoints: &Arc<Endpoints>, count: usize) -> Vec<u16> {
     let mut ports = Vec::new();
     for _ in 0..count {
         ports.push(reach(endpoints).await.unwrap());

@@ -8,15 +8,23 @@ use toml_parser::{
     lexer::{Lexer, TokenKind},
 };
 
-use super::route_table::{EXAMPLE, RouteTableError};
+use super::route_table::{CATALOG_EXAMPLE, EXAMPLE, RouteTableError};
 use crate::REMOTES_MAX;
 
 const TABLE_NAME: &str = "routes";
+const CATALOG_KEY: &str = "catalog";
 
 type Result<T> = std::result::Result<T, RouteTableError>;
 
-/// Calls `on_route` with the name and the addresses of each route, in file order. The caller must reject duplicates.
-pub(super) fn parse(text: &str, on_route: &mut dyn FnMut(String, Vec<String>) -> Result<()>) -> Result<()> {
+/// The value of a route, before validation.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum RouteValue {
+    Addresses(Vec<String>),
+    CatalogNetworks(Vec<String>),
+}
+
+/// Calls `on_route` with the name and the value of each route, in file order. The caller must reject duplicates.
+pub(super) fn parse(text: &str, on_route: &mut dyn FnMut(String, RouteValue) -> Result<()>) -> Result<()> {
     let source = Source::new(text);
     let mut parser = Parser { source, lexer: source.lex(), kind: TokenKind::Newline, offset: 0, raw: None, on_route };
     parser.read_document()
@@ -31,7 +39,7 @@ struct Parser<'a> {
     offset: usize,
     /// The undecoded text of the current token.
     raw: Option<Raw<'a>>,
-    on_route: &'a mut dyn FnMut(String, Vec<String>) -> Result<()>,
+    on_route: &'a mut dyn FnMut(String, RouteValue) -> Result<()>,
 }
 
 impl Parser<'_> {
@@ -82,7 +90,7 @@ impl Parser<'_> {
             parser.skip_newlines()?;
             parser.require(TokenKind::Equals)?;
             parser.skip_newlines()?;
-            parser.read_addresses(name)
+            parser.read_route_value(name)
         })?;
         self.finish_line()
     }
@@ -101,7 +109,7 @@ impl Parser<'_> {
     fn read_route_line(&mut self) -> Result<()> {
         let name = self.read_route_name()?;
         self.require(TokenKind::Equals)?;
-        self.read_addresses(name)?;
+        self.read_route_value(name)?;
         self.finish_line()
     }
 
@@ -113,23 +121,52 @@ impl Parser<'_> {
         Ok(name)
     }
 
-    fn read_addresses(&mut self, name: String) -> Result<()> {
-        let mut addresses = Vec::new();
-
-        if self.skip_if(TokenKind::LeftSquareBracket)? {
-            self.read_list(TokenKind::RightSquareBracket, |parser| {
-                addresses.push(parser.read_address(&name)?);
-                if addresses.len() > REMOTES_MAX {
-                    let reason = format!("a route can have at most {REMOTES_MAX} addresses");
-                    return Err(RouteTableError::for_route(&name, reason));
-                }
-                Ok(())
-            })?;
+    fn read_route_value(&mut self, name: String) -> Result<()> {
+        let value = if self.skip_if(TokenKind::LeftCurlyBracket)? {
+            RouteValue::CatalogNetworks(self.read_catalog_table(&name)?)
         } else {
-            addresses.push(self.read_address(&name)?);
+            RouteValue::Addresses(self.read_strings(&name, "HOST:PORT", "addresses")?)
+        };
+
+        (self.on_route)(name, value)
+    }
+
+    fn read_catalog_table(&mut self, route: &str) -> Result<Vec<String>> {
+        let invalid = || {
+            RouteTableError::for_route(route, format!("expected only the key `{CATALOG_KEY}`, as in {CATALOG_EXAMPLE}"))
+        };
+        let mut networks = None;
+
+        self.read_list(TokenKind::RightCurlyBracket, |parser| {
+            if parser.read_key()? != CATALOG_KEY || networks.is_some() {
+                return Err(invalid());
+            }
+
+            parser.skip_newlines()?;
+            parser.require(TokenKind::Equals)?;
+            parser.skip_newlines()?;
+            networks = Some(parser.read_strings(route, "IP/PREFIX", "networks")?);
+            Ok(())
+        })?;
+        networks.ok_or_else(invalid)
+    }
+
+    /// Reads one string or a list of strings. `form` and `plural` describe them in errors.
+    fn read_strings(&mut self, route: &str, form: &str, plural: &str) -> Result<Vec<String>> {
+        if !self.skip_if(TokenKind::LeftSquareBracket)? {
+            return Ok(vec![self.read_string(route, form)?]);
         }
 
-        (self.on_route)(name, addresses)
+        let mut strings = Vec::new();
+        self.read_list(TokenKind::RightSquareBracket, |parser| {
+            strings.push(parser.read_string(route, form)?);
+            if strings.len() > REMOTES_MAX {
+                let reason = format!("a route can have at most {REMOTES_MAX} {plural}");
+                return Err(RouteTableError::for_route(route, reason));
+            }
+            Ok(())
+        })?;
+        Ok(strings)
     }
 
     /// Reads comma-separated items, and the bracket that closes them.
@@ -157,16 +194,16 @@ impl Parser<'_> {
         Ok(key)
     }
 
-    fn read_address(&mut self, route: &str) -> Result<String> {
+    fn read_string(&mut self, route: &str, form: &str) -> Result<String> {
         let Some(raw) = self.raw.filter(|_| self.is_at_string()) else {
-            let reason = format!("expected \"HOST:PORT\", in quotes, in line {}", self.line());
+            let reason = format!("expected \"{form}\", in quotes, in line {}", self.line());
             return Err(RouteTableError::for_route(route, reason));
         };
 
-        let mut address = String::new();
-        self.decode(|error| raw.decode_scalar(&mut address, error))?;
+        let mut text = String::new();
+        self.decode(|error| raw.decode_scalar(&mut text, error))?;
         self.advance()?;
-        Ok(address)
+        Ok(text)
     }
 
     fn is_at_string(&self) -> bool {
@@ -236,13 +273,11 @@ mod tests {
 
     use super::*;
 
-    type Routes = BTreeMap<String, Vec<String>>;
+    type Routes = BTreeMap<String, RouteValue>;
 
     fn read(text: &str) -> Result<Routes> {
         let mut routes = Routes::new();
-        parse(text, &mut |name, addresses| {
-            routes.insert(name, addresses).map_or(Ok(()), |_| Err(RouteTableError::Layout))
-        })?;
+        parse(text, &mut |name, value| routes.insert(name, value).map_or(Ok(()), |_| Err(RouteTableError::Layout)))?;
         Ok(routes)
     }
 
@@ -251,11 +286,18 @@ mod tests {
 
         let mut routes = Routes::new();
         for (name, value) in file.get(TABLE_NAME)?.as_table()? {
-            let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-            let addresses = values.iter().map(|value| value.as_str().map(str::to_owned));
-            routes.insert(name.clone(), addresses.collect::<Option<_>>()?);
+            let value = match value.as_table() {
+                Some(table) if table.len() == 1 => RouteValue::CatalogNetworks(to_strings(table.get(CATALOG_KEY)?)?),
+                _ => RouteValue::Addresses(to_strings(value)?),
+            };
+            routes.insert(name.clone(), value);
         }
         Some(routes)
+    }
+
+    fn to_strings(value: &toml::Value) -> Option<Vec<String>> {
+        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        values.iter().map(|value| value.as_str().map(str::to_owned)).collect()
     }
 
     #[test]
@@ -265,6 +307,7 @@ mod tests {
             "'routes' = { a = 'x', # c\n 'b' = ['y', \"z\"], }\n",
             "routes.a = 'x'\n\"routes\" . 'b' = ['y']\n",
             "routes={}",
+            "[routes]\na = { catalog = ['x', 'y'] }\n",
         ];
         let characters = "[]{}.,=#'\"\\ \t\r\n\0a1*\u{feff}".chars().map(String::from);
         let phrases = ["", "'x'", "[]", "{}", "[routes]\n", "routes.c='x'\n", "routes={}\n", "a='x'\n", "routes"];

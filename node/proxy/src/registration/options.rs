@@ -32,11 +32,13 @@ pub struct ValidatedRegistration {
     pub(super) check: Option<CheckUrl>,
 }
 
-/// The reason why a proxy cannot register with its options.
+/// The reason why a proxy or a gateway cannot register with its options.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRegistration {
     #[error("--register needs --listen and --to, each with a port other than 0")]
     NoListener,
+    #[error("--register needs --listen with a port other than 0")]
+    NoGatewayPort,
     #[error("cannot register {0}, because clients cannot connect to it; set --register-address to this host's address")]
     UnusableAddress(IpAddr),
     #[error("--check cannot send requests to {host}; use the host of --to, or a loopback address")]
@@ -53,12 +55,7 @@ impl RegistrationOptions {
         let application = Address::split(to);
         let application_port = application.port().ok_or(InvalidRegistration::NoListener)?;
 
-        let specific_listen_address = Some(listen.ip().to_canonical()).filter(|ip| !ip.is_unspecified());
-        let address = self.address.map(|ip| ip.to_canonical()).or(specific_listen_address);
-        if let Some(ip) = address.filter(|ip| ip.is_unspecified() || ip.is_multicast()) {
-            return Err(InvalidRegistration::UnusableAddress(ip));
-        }
-
+        let address = registered_address(*listen, self.address)?;
         if let Some(url) = &self.check {
             url.check_host(application)?;
         }
@@ -70,6 +67,19 @@ impl RegistrationOptions {
             application_port,
             check: self.check.clone(),
         })
+    }
+}
+
+/// Returns the IP address to register for a listener. `None` means the agent's advertised address.
+pub(crate) fn registered_address(
+    listen: SocketAddr,
+    configured: Option<IpAddr>,
+) -> Result<Option<IpAddr>, InvalidRegistration> {
+    let specific_listen_address = Some(listen.ip().to_canonical()).filter(|ip| !ip.is_unspecified());
+
+    match configured.map(|ip| ip.to_canonical()).or(specific_listen_address) {
+        Some(ip) if ip.is_unspecified() || ip.is_multicast() => Err(InvalidRegistration::UnusableAddress(ip)),
+        address => Ok(address),
     }
 }
 

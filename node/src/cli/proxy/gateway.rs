@@ -1,11 +1,17 @@
 //! `carrack gateway`: routes mTLS connections between datacenters by their SNI.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
 
 use carrack_authority::duration;
+use carrack_base::config::agent::socket_path;
+use carrack_proxy::gateway::{Destination, GatewayRegistration};
 use carrack_startup::GatewayOptions;
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cli::{
     block_on,
@@ -20,9 +26,19 @@ pub struct GatewayArgs {
     /// Address on which to accept TLS connections from proxies and other gateways
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:8443")]
     pub listen: SocketAddr,
-    /// TOML file that maps server names to addresses; reloaded when it changes, and on SIGHUP
+    /// TOML file that maps server names to addresses or to the catalog; reloaded when it changes, and on SIGHUP
     #[arg(long, value_name = "FILE", default_value = "/etc/carrack-gateway/routes.toml")]
     pub routes: PathBuf,
+    /// Path of the agent's Unix socket; needed only for --register and for catalog routes
+    #[arg(long, value_name = "PATH", value_parser = absolute_socket_path)]
+    pub socket: Option<PathBuf>,
+    /// Register in the catalog as mesh-gateway, so that local proxies use this gateway to reach other datacenters
+    #[arg(long, requires = "socket")]
+    pub register: bool,
+    /// IP address to register; default: the address of --listen unless it is a wildcard, or else the agent's
+    /// advertise.address
+    #[arg(long, value_name = "IP", requires = "register")]
+    pub register_address: Option<IpAddr>,
     /// Address on which to serve /metrics, /livez and /readyz
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
@@ -36,8 +52,7 @@ pub struct GatewayArgs {
 
 impl GatewayArgs {
     pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
-        let options =
-            GatewayOptions { listen: self.listen, route_file: self.routes.clone(), metrics: self.listen_metrics };
+        let options = self.options()?;
         if !self.validate {
             return run::gateway(&options, self.drain_timeout, &mut output.writer());
         }
@@ -46,15 +61,49 @@ impl GatewayArgs {
         table.warnings().iter().for_each(|warning| output.warning(warning));
 
         if output.format() == Format::Json {
-            let routes = table.iter().map(|(name, addresses)| json!({ "Name": name, "Addresses": addresses }));
+            let routes = table.iter().map(|(name, destination)| route_to_json(name, destination));
             return output.json(&routes.collect::<Vec<_>>());
         }
 
         output.line(&format!("routes: {}", table.iter().len()))?;
-        for (name, addresses) in table.iter() {
-            let destinations = if addresses.is_empty() { "no addresses".into() } else { addresses.join(", ") };
-            output.line(&visible(&format!("{name} => {destinations}")))?;
+        for (name, destination) in table.iter() {
+            output.line(&visible(&format!("{name} => {}", describe(destination))))?;
         }
         Ok(())
+    }
+
+    fn options(&self) -> Result<GatewayOptions, CliError> {
+        let registration = self.register.then(|| GatewayRegistration::new(self.listen, self.register_address));
+        let registration = registration
+            .transpose()
+            .map_err(|error| CliError::usage(error.to_string(), "see docs/reference/gateway.md"))?;
+
+        Ok(GatewayOptions {
+            listen: self.listen,
+            route_file: self.routes.clone(),
+            metrics: self.listen_metrics,
+            socket: self.socket.clone(),
+            registration,
+        })
+    }
+}
+
+fn absolute_socket_path(text: &str) -> Result<PathBuf, &'static str> {
+    let path = socket_path(text);
+    path.is_absolute().then(|| path.into()).ok_or("expected an absolute path, such as /run/carrack/agent.sock")
+}
+
+fn route_to_json(name: &str, destination: &Destination) -> Value {
+    match destination {
+        Destination::Addresses(addresses) => json!({ "Name": name, "Addresses": addresses }),
+        Destination::Catalog { entries, .. } => json!({ "Name": name, "Addresses": [], "CatalogNetworks": entries }),
+    }
+}
+
+fn describe(destination: &Destination) -> String {
+    match destination {
+        Destination::Addresses(addresses) if !addresses.is_empty() => addresses.join(", "),
+        Destination::Catalog { entries, .. } if !entries.is_empty() => format!("catalog, in {}", entries.join(", ")),
+        _ => "no addresses".into(),
     }
 }
