@@ -2,6 +2,7 @@
 
 mod agent_routes;
 mod catalog_routes;
+mod gateways;
 mod identities;
 mod instances;
 mod outages;

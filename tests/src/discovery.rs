@@ -1,6 +1,8 @@
 //! Runs a datacenter in which proxies register services and connect to them by name. Each application sends its own
 //! name to a client, so a test can see which instances receive connections.
 
+pub mod federation;
+
 use std::{
     collections::BTreeSet,
     io::{BufRead, BufReader},
