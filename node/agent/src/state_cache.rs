@@ -1,10 +1,10 @@
-//! The agent's cache of state from its servers: the trust bundle, token permissions, intentions, revoked leaves and
-//! service endpoints. The connected server keeps it up to date. While disconnected, the agent makes decisions from the
-//! last state that it received.
+//! The agent's cache of state from its servers: the trust bundle, token permissions, intentions, revoked leaves,
+//! service endpoints and prepared queries. The connected server keeps it up to date. While disconnected, the agent makes
+//! decisions from the last state that it received.
 
 mod catalog_revision;
+mod catalog_watch;
 mod changes;
-mod endpoints;
 mod last_contact;
 mod not_yet_valid;
 mod revoked;
@@ -46,10 +46,10 @@ use uuid::Uuid;
 
 pub use self::{
     catalog_revision::CatalogRevision,
-    endpoints::{ENDPOINT_TOPICS_MAX, EndpointsError, EndpointsWatch},
+    catalog_watch::{CATALOG_TOPICS_MAX, CatalogWatch, CatalogWatchError},
     last_contact::LastContact,
 };
-use self::{endpoints::EndpointTopics, not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
+use self::{catalog_watch::CatalogTopics, not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
 use crate::known_revocations::KnownRevocations;
 
 /// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
@@ -102,8 +102,10 @@ pub(super) enum Topic {
     Destination(Name),
     /// The revoked leaves.
     Revoked,
-    /// The mTLS addresses of this service. They are cached in [`EndpointTopics`], under different rules.
+    /// The mTLS addresses of this service. They are cached in [`CatalogTopics`], under different rules.
     Endpoints(Name),
+    /// The prepared query with this name or ID. It is cached in [`CatalogTopics`] too.
+    Query(Name),
 }
 
 /// The cached state of a topic.
@@ -168,7 +170,7 @@ struct Topics {
     /// The requests that are queued for the connected server. `None` while disconnected, because the agent resubscribes
     /// to every topic when it reconnects.
     asks: Option<VecDeque<TopicRequest>>,
-    endpoints: EndpointTopics,
+    catalog: CatalogTopics,
 }
 
 /// A request to the connected server.
@@ -470,14 +472,17 @@ impl StateCache {
     }
 
     /// Returns the number of subscribed topics of each kind.
-    pub fn topic_counts(&self) -> [(TopicKind, usize); 4] {
+    pub fn topic_counts(&self) -> [(TopicKind, usize); 5] {
         let topics = self.lock();
-        let count = |is_of_kind: fn(&Topic) -> bool| topics.slots.keys().filter(|topic| is_of_kind(topic)).count();
+        let count = |is_of_kind: fn(&Topic) -> bool| {
+            topics.slots.keys().chain(topics.catalog.topics()).filter(|topic| is_of_kind(topic)).count()
+        };
         [
             (TopicKind::Token, count(|topic| matches!(topic, Topic::Token(_)))),
             (TopicKind::Destination, count(|topic| matches!(topic, Topic::Destination(_)))),
             (TopicKind::Revoked, count(|topic| matches!(topic, Topic::Revoked))),
-            (TopicKind::Endpoints, topics.endpoints.count()),
+            (TopicKind::Endpoints, count(|topic| matches!(topic, Topic::Endpoints(_)))),
+            (TopicKind::Query, count(|topic| matches!(topic, Topic::Query(_)))),
         ]
     }
 
@@ -533,7 +538,7 @@ impl StateCache {
             topics.unsubscribe(topic);
         }
 
-        topics.endpoints.remove_idle();
+        topics.catalog.remove_idle();
     }
 
     /// Queues a subscription to every topic for a newly connected server.
@@ -545,9 +550,9 @@ impl StateCache {
     }
 
     pub(super) fn next_request(&self) -> Option<TopicRequest> {
-        // Endpoints come last, because each subscription names the subscription of its token.
+        // Catalog topics come last, because a subscription to endpoints names the subscription of its token.
         let request = self.lock().asks.as_mut()?.pop_front();
-        request.or_else(|| self.next_endpoints_request())
+        request.or_else(|| self.next_catalog_request())
     }
 
     /// Waits until another request may have been queued.

@@ -1,18 +1,18 @@
-//! Converts the service catalog's instances and endpoints. The receiver of an instance must also validate it.
+//! Converts the service catalog's instances, endpoints and queries. The receiver of an instance must also validate it.
 
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use carrack_authority::{
     catalog::{
-        Check, CheckKind, CheckStatus, Definition, Endpoint, EndpointHealth, Instance, InstanceKey, InstanceKind,
-        ProxyTarget,
+        Check, CheckKind, CheckStatus, Definition, Endpoint, EndpointHealth, FAILOVER_DATACENTERS_MAX, Instance,
+        InstanceKey, InstanceKind, ProxyTarget, QueryTarget,
     },
     spiffe::Name,
 };
 use prost::Message;
 
-use super::wan::{MalformedMessage, malformed_field, service_from_wire};
+use super::wan::{MalformedMessage, malformed_field, name_from_wire, service_from_wire};
 use crate::{agent, catalog};
 
 /// Implements `From` in both directions between an enum and the protobuf enum with the same name and variants.
@@ -124,6 +124,42 @@ pub fn decode_endpoints(bytes: &[u8]) -> Result<Vec<Endpoint>, MalformedMessage>
     endpoints_from_wire(&message)
 }
 
+/// Converts a prepared query's target. `None` means that the query does not exist.
+pub fn query_to_wire(target: Option<&QueryTarget>) -> catalog::QueryState {
+    let target = target.map(|target| catalog::QueryTarget {
+        service: target.service.to_string(),
+        only_passing: target.only_passing,
+        connect: target.connect,
+        failover: target.failover.iter().map(Name::to_string).collect(),
+    });
+    catalog::QueryState { target }
+}
+
+pub fn query_from_wire(message: &catalog::QueryState) -> Result<Option<QueryTarget>, MalformedMessage> {
+    let Some(target) = &message.target else { return Ok(None) };
+    if target.failover.len() > FAILOVER_DATACENTERS_MAX {
+        let reason = format!("it has more than {FAILOVER_DATACENTERS_MAX} failover datacenters");
+        return Err(malformed_field("prepared query", reason));
+    }
+
+    let failover = target.failover.iter().map(|datacenter| name_from_wire("failover datacenter", datacenter));
+    Ok(Some(QueryTarget {
+        service: service_from_wire("service", &target.service)?,
+        only_passing: target.only_passing,
+        connect: target.connect,
+        failover: failover.collect::<Result<_, _>>()?,
+    }))
+}
+
+/// Encodes the `query` field of [`agent::FollowResponse`].
+pub fn encode_query(target: Option<&QueryTarget>) -> Bytes {
+    query_to_wire(target).encode_to_vec().into()
+}
+
+pub fn decode_query(bytes: &[u8]) -> Result<Option<QueryTarget>, MalformedMessage> {
+    query_from_wire(&catalog::QueryState::decode(bytes).map_err(|error| malformed_field("prepared query", error))?)
+}
+
 fn check_to_wire(check: &Check) -> catalog::Check {
     catalog::Check {
         id: check.id.clone(),
@@ -199,6 +235,21 @@ mod tests {
             Endpoint { address: "[2001:db8::1]:65535".parse().unwrap(), health: EndpointHealth::Critical },
         ];
         assert_eq!(decode_endpoints(&encode_endpoints(&endpoints)).unwrap(), endpoints);
+    }
+
+    #[test]
+    fn queries_round_trip_up_to_the_failover_limit() {
+        let target = |datacenters| QueryTarget {
+            service: Name::parse_service("service", "shop/web").unwrap(),
+            only_passing: true,
+            connect: false,
+            failover: (0..datacenters).map(|number| Name::parse("name", &format!("dc{number}")).unwrap()).collect(),
+        };
+
+        for query in [None, Some(target(0)), Some(target(FAILOVER_DATACENTERS_MAX))] {
+            assert_eq!(decode_query(&encode_query(query.as_ref())).unwrap(), query);
+        }
+        assert!(decode_query(&encode_query(Some(&target(FAILOVER_DATACENTERS_MAX + 1)))).is_err());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use carrack_proto::{
     },
     convert::{
         agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
-        catalog::decode_endpoints,
+        catalog::{decode_endpoints, decode_query},
         crl::crl_from_wire,
         party::loaded_trust_to_wire,
     },
@@ -121,6 +121,7 @@ impl Session<'_> {
                     }
                     (Topic::Destination(name), _) => subscribe::What::Destination(name.to_string()),
                     (Topic::Endpoints(name), _) => subscribe::What::Endpoints(name.to_string()),
+                    (Topic::Query(name), _) => subscribe::What::Query(name.to_string()),
                     (Topic::Revoked, _) => subscribe::What::Revoked(Nothing {}),
                 };
 
@@ -203,11 +204,17 @@ impl Session<'_> {
             (Update::Endpoints(encoded), Some(Topic::Endpoints(service))) => {
                 state_cache.update_endpoints(&service, decode_endpoints(&encoded).map_err(|error| unreadable(&error))?);
             }
-            (Update::Endpoints(_), Some(_)) => {
-                return Err(Status::internal("the server sent endpoints for another kind of subscription"));
+            (Update::Query(encoded), Some(Topic::Query(query))) => {
+                state_cache.update_query(&query, decode_query(&encoded).map_err(|error| unreadable(&error))?);
             }
-            (Update::Refused(reason) | Update::Unavailable(reason), Some(Topic::Endpoints(service))) => {
-                self.handle_endpoints_failure(response.number, &service, reason);
+            (Update::Endpoints(_) | Update::Query(_), Some(_)) => {
+                return Err(Status::internal("the server sent catalog data for another kind of subscription"));
+            }
+            (
+                Update::Refused(reason) | Update::Unavailable(reason),
+                Some(ref topic @ (Topic::Endpoints(ref name) | Topic::Query(ref name))),
+            ) => {
+                self.handle_catalog_failure(response.number, topic, name, reason);
             }
             (Update::NoToken(_), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
@@ -225,13 +232,14 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn handle_endpoints_failure(&mut self, number: u32, service: &Name, reason: String) {
-        if let Some(suppressed) = self.link.log_limiter.admit("endpoints") {
-            log::info!(%service, reason, suppressed, "the server cannot send a service's addresses; any cached list stays in use");
+    fn handle_catalog_failure(&mut self, number: u32, topic: &Topic, name: &Name, reason: String) {
+        if let Some(suppressed) = self.link.log_limiter.admit("catalog topic") {
+            log::info!(%name, reason, suppressed, "the server cannot send a service's addresses or a prepared query; \
+                any cached value stays in use");
         }
 
-        self.remove_subscription(number, &Topic::Endpoints(service.clone()));
-        self.link.state_cache.on_endpoints_unavailable(service, reason);
+        self.remove_subscription(number, topic);
+        self.link.state_cache.on_catalog_topic_unavailable(topic, reason);
     }
 
     /// Removes a subscription that the server has ended.

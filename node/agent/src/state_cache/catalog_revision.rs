@@ -37,14 +37,14 @@ impl StateCache {
         *self.local_address.lock().unwrap_or_else(PoisonError::into_inner) = Some(address.to_canonical());
     }
 
-    /// Records a heartbeat or a disconnection. Heartbeats also pace the retries of failed endpoint subscriptions.
+    /// Records a heartbeat or a disconnection. Heartbeats also pace the retries of failed catalog subscriptions.
     pub(crate) fn record_catalog_revision(&self, revision: CatalogRevision) {
         self.catalog_revision.send_if_modified(|current| std::mem::replace(current, revision) != revision);
 
         match revision {
-            CatalogRevision::Unknown => self.lock().endpoints.reset_subscriptions(),
+            CatalogRevision::Unknown => self.lock().catalog.reset_subscriptions(),
             CatalogRevision::Unsupported => {}
-            CatalogRevision::Known { .. } => self.lock().endpoints.retry_failed(),
+            CatalogRevision::Known { .. } => self.lock().catalog.retry_failed(),
         }
     }
 }

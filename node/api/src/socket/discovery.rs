@@ -4,13 +4,20 @@ use std::sync::Arc;
 
 use carrack_authority::spiffe::Name;
 use carrack_proto::{
-    catalog::{Endpoints, Registration, RegistrationState, WatchEndpointsRequest, discovery_server},
-    convert::catalog::endpoints_to_wire,
+    catalog::{
+        Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest, WatchQueryRequest,
+        discovery_server,
+    },
+    convert::catalog::{endpoints_to_wire, query_to_wire},
 };
 use futures::TryStreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{endpoint_watch::watch_endpoints, identities::Identities, peer_caller, registration};
+use super::{
+    endpoint_watch::{watch_endpoints, watch_query},
+    identities::Identities,
+    peer_caller, registration,
+};
 use crate::rpcs::{RpcStream, rpcs};
 
 pub(super) struct Discovery(Arc<Identities>);
@@ -18,11 +25,13 @@ pub(super) struct Discovery(Arc<Identities>);
 impl discovery_server::Discovery for Discovery {
     type RegisterStream = RpcStream<RegistrationState>;
     type WatchEndpointsStream = RpcStream<Endpoints>;
+    type WatchQueryStream = RpcStream<QueryState>;
 
     rpcs! {
         Discovery:
         register(Streaming<Registration>) -> RpcStream<RegistrationState>;
         watch_endpoints(WatchEndpointsRequest) -> RpcStream<Endpoints>;
+        watch_query(WatchQueryRequest) -> RpcStream<QueryState>;
     }
 }
 
@@ -48,5 +57,19 @@ impl Discovery {
 
         let lists = watch_endpoints(self.0.clone(), caller, service).await?;
         Ok(Response::new(Box::pin(lists.map_ok(|endpoints| endpoints_to_wire(&endpoints)))))
+    }
+
+    async fn watch_query(
+        &self,
+        request: Request<WatchQueryRequest>,
+    ) -> Result<Response<RpcStream<QueryState>>, Status> {
+        let caller = peer_caller(&request)?;
+
+        // Servers ignore the case. All spellings share one topic, so that they cannot fill the agent's cache.
+        let query = Name::parse("query", &request.into_inner().query.to_ascii_lowercase());
+        let query = query.map_err(|error| Status::invalid_argument(error.to_string()))?;
+
+        let targets = watch_query(self.0.clone(), caller, query).await?;
+        Ok(Response::new(Box::pin(targets.map_ok(|target| query_to_wire(target.as_ref())))))
     }
 }

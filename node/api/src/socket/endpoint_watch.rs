@@ -1,66 +1,140 @@
-//! A local program's authorized watch of a service's endpoints, independent of the protocol that delivers them.
+//! A local program's authorized watches of endpoints and prepared queries, independent of the delivering protocol.
 
 mod limits;
 
 use std::sync::Arc;
 
 use async_stream::try_stream;
-use carrack_agent::state_cache::EndpointsError;
+use carrack_agent::state_cache::{CatalogWatch, CatalogWatchError, StateCache};
 use carrack_authority::{
-    catalog::{Endpoint, may_discover},
+    catalog::{Endpoint, QueryTarget, may_discover},
     spiffe::Name,
 };
 use carrack_base::local_sockets::Caller;
 use carrack_proto::convert::agent::TokenPermissions;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
+use uuid::Uuid;
 
 pub(super) use self::limits::WatchCounts;
 use super::identities::{Identities, REFRESH_INTERVAL};
 use crate::rpcs::RpcStream;
 
-/// Streams a service's endpoints as soon as the agent has a list, and after each change.
-///
-/// After the first list, the stream fails only if the caller loses its permission. During an outage, or while the
-/// caller cannot log in again, the stream stays open and sends nothing.
+/// Streams a service's endpoints. See [`watch_catalog`].
 pub(super) async fn watch_endpoints(
     identities: Arc<Identities>,
     caller: Caller,
     service: Name,
 ) -> Result<RpcStream<Arc<[Endpoint]>>, Status> {
-    let (mut secret, mut permissions) = identities.permissions(&caller).await?;
-    authorize(&caller, &permissions, &service)?;
+    watch_catalog(identities, caller, ServiceEndpoints(service)).await
+}
 
-    let permit = identities.endpoint_watches.try_acquire(&caller, &permissions.namespace)?;
+/// Streams a prepared query's target, or `None` while the query does not exist. See [`watch_catalog`].
+pub(super) async fn watch_query(
+    identities: Arc<Identities>,
+    caller: Caller,
+    name_or_id: Name,
+) -> Result<RpcStream<Option<QueryTarget>>, Status> {
+    watch_catalog(identities, caller, QueryReference(name_or_id)).await
+}
+
+/// A part of the catalog that a program can watch.
+trait WatchSubject: Send + 'static {
+    type Value: Clone + Send;
+
+    fn open(&self, state_cache: &Arc<StateCache>, secret: Uuid)
+    -> Result<CatalogWatch<Self::Value>, CatalogWatchError>;
+
+    /// Returns the service that the caller must be permitted to discover. `latest` is `None` before the first value.
+    fn protected_service<'a>(&'a self, latest: Option<&'a Self::Value>) -> Option<&'a Name>;
+}
+
+/// The endpoints of the service with this name.
+struct ServiceEndpoints(Name);
+
+impl WatchSubject for ServiceEndpoints {
+    type Value = Arc<[Endpoint]>;
+
+    fn open(
+        &self,
+        state_cache: &Arc<StateCache>,
+        secret: Uuid,
+    ) -> Result<CatalogWatch<Self::Value>, CatalogWatchError> {
+        state_cache.watch_endpoints(&self.0, secret)
+    }
+
+    fn protected_service(&self, _latest: Option<&Self::Value>) -> Option<&Name> {
+        Some(&self.0)
+    }
+}
+
+/// The name or ID of a prepared query.
+struct QueryReference(Name);
+
+impl WatchSubject for QueryReference {
+    type Value = Option<QueryTarget>;
+
+    fn open(
+        &self,
+        state_cache: &Arc<StateCache>,
+        secret: Uuid,
+    ) -> Result<CatalogWatch<Self::Value>, CatalogWatchError> {
+        state_cache.watch_query(&self.0, secret)
+    }
+
+    fn protected_service<'a>(&'a self, latest: Option<&'a Self::Value>) -> Option<&'a Name> {
+        latest?.as_ref().map(|target| &target.service)
+    }
+}
+
+/// Streams the subject's value as soon as the agent has one, and after each change.
+///
+/// After the first value, the stream fails only if the caller may no longer discover the subject's service. During an
+/// outage, or while the caller cannot log in again, the stream stays open and sends nothing.
+async fn watch_catalog<S: WatchSubject>(
+    identities: Arc<Identities>,
+    caller: Caller,
+    subject: S,
+) -> Result<RpcStream<S::Value>, Status> {
+    let (mut secret, mut permissions) = identities.permissions(&caller).await?;
+    authorize(&caller, &permissions, subject.protected_service(None))?;
+
+    let permit = identities.catalog_watches.try_acquire(&caller, &permissions.namespace)?;
     let state_cache = identities.api_state.state_cache.clone();
-    let mut watch = state_cache.watch_endpoints(&service, secret).map_err(to_status)?;
+    let mut watch = subject.open(&state_cache, secret).map_err(to_status)?;
 
     Ok(Box::pin(try_stream! {
         let _permit = permit;
         let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
+        let mut latest = None;
 
         loop {
             let update = tokio::select! {
-                // A list that arrives after a change of permissions must not overtake that change.
+                // A value that arrives after a change of permissions must not overtake that change.
                 biased;
                 () = state_cache.wait_until_outdated(secret, &permissions) => None,
                 () = sleep_until(refresh_at) => None,
                 update = watch.next() => Some(update),
             };
             if let Some(update) = update {
-                yield update.map_err(to_status)?;
+                let value = update.map_err(to_status)?;
+                authorize(&caller, &permissions, subject.protected_service(Some(&value)))?;
+
+                latest = Some(value.clone());
+                yield value;
                 continue;
             }
 
             (secret, permissions) = identities.callers.wait_for_permissions(&caller).await?;
-            authorize(&caller, &permissions, &service)?;
+            authorize(&caller, &permissions, subject.protected_service(latest.as_ref()))?;
             watch.set_secret(secret);
             refresh_at = Instant::now() + REFRESH_INTERVAL;
         }
     }))
 }
 
-fn authorize(caller: &Caller, permissions: &TokenPermissions, service: &Name) -> Result<(), Status> {
+fn authorize(caller: &Caller, permissions: &TokenPermissions, service: Option<&Name>) -> Result<(), Status> {
+    let Some(service) = service else { return Ok(()) };
     if may_discover(&permissions.authorizer, service) {
         return Ok(());
     }
@@ -89,18 +163,28 @@ fn policy_advice(service: &Name, token_namespace: &Name) -> String {
     }
 }
 
-fn to_status(error: EndpointsError) -> Status {
+fn to_status(error: CatalogWatchError) -> Status {
     let message = error.to_string();
     match error {
-        EndpointsError::Unsupported => Status::failed_precondition(message),
-        EndpointsError::TooManyServices => Status::resource_exhausted(message),
-        EndpointsError::Unavailable(_) => Status::unavailable(message),
+        CatalogWatchError::Unsupported => Status::failed_precondition(message),
+        CatalogWatchError::TooManyTopics => Status::resource_exhausted(message),
+        CatalogWatchError::Unavailable(_) => Status::unavailable(message),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn query_requires_permission_for_its_current_service() {
+        let service = Name::parse_service("service", "shop/db").unwrap();
+        let target = QueryTarget { service: service.clone(), only_passing: false, connect: true, failover: Vec::new() };
+        let query = QueryReference(Name::parse("query", "web").unwrap());
+
+        assert_eq!(query.protected_service(Some(&None)), None);
+        assert_eq!(query.protected_service(Some(&Some(target))), Some(&service));
+    }
 
     #[test]
     fn advice_names_a_rule_that_the_token_can_get() {

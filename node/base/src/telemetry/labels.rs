@@ -171,6 +171,8 @@ label_values!(
         Revoked = "revoked",
         /// The mTLS addresses of a service.
         Endpoints = "endpoints",
+        /// A prepared query.
+        Query = "query",
     }
 );
 

@@ -2,7 +2,7 @@
 //! evaluates it once and notifies every subscribed stream. A stream therefore needs no watcher of its own on the
 //! replica, and a change costs one evaluation regardless of the number of subscribers.
 
-mod endpoint_updates;
+mod catalog_updates;
 mod subscription;
 
 use std::{
@@ -23,7 +23,7 @@ use carrack_proto::{
     agent::{Heartbeat, Nothing, follow_response::Update},
     convert::{
         agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
-        catalog::encode_endpoints,
+        catalog::{encode_endpoints, encode_query},
     },
 };
 use carrack_raft::{Replica, StateChange};
@@ -35,14 +35,14 @@ use uuid::Uuid;
 
 use self::subscription::Notifier;
 pub use self::{
-    endpoint_updates::EndpointUpdates,
+    catalog_updates::CatalogUpdates,
     subscription::{SubscriptionLimitError, Subscriptions},
 };
 
 /// Interval at which a secondary datacenter checks whether its replicated tokens have become too stale.
 const TOKEN_STALENESS_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Minimum interval between two updates of a service's endpoints. The first change after a quiet period is immediate.
-const ENDPOINTS_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between two updates of a catalog topic. The first change after a quiet period is immediate.
+const CATALOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Data that an agent's stream can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,11 +60,14 @@ pub enum Topic {
     Revoked,
     /// The mTLS addresses of this service, and their health.
     Endpoints(Name),
+    /// The target of the prepared query with this name or ID, or the fact that no such query exists.
+    Query(Name),
 }
 
 impl Topic {
-    const fn is_endpoints(&self) -> bool {
-        matches!(self, Self::Endpoints(_))
+    /// Catalog topics are throttled, and have their own limits and their own queue on each stream.
+    const fn is_catalog(&self) -> bool {
+        matches!(self, Self::Endpoints(_) | Self::Query(_))
     }
 }
 
@@ -97,10 +100,10 @@ struct TopicRegistry {
     feeds: BTreeMap<Arc<Topic>, Feed>,
     by_key: BTreeMap<WatchKey, BTreeSet<Arc<Topic>>>,
     subscription_count: usize,
-    /// The part of `subscription_count` that is for endpoints.
-    endpoint_subscription_count: usize,
-    /// The endpoint topics whose service has changed, each with its feed's `throttled_until`.
-    changed_endpoints: BTreeSet<(Instant, Arc<Topic>)>,
+    /// The part of `subscription_count` that is for catalog topics.
+    catalog_subscription_count: usize,
+    /// The catalog topics whose inputs have changed, each with its feed's `throttled_until`.
+    throttled_changes: BTreeSet<(Instant, Arc<Topic>)>,
     streams: u64,
 }
 
@@ -109,7 +112,7 @@ struct Feed {
     value: Arc<TopicValue>,
     /// The revision at which the topic was last evaluated.
     evaluated_at: u64,
-    /// The earliest time of the next evaluation. It applies only to endpoints.
+    /// The earliest time of the next evaluation. It applies only to catalog topics.
     throttled_until: Instant,
     /// The parts of the replicated state that the topic's value depends on.
     keys: Vec<WatchKey>,
@@ -137,7 +140,7 @@ impl Topics {
             let mut staleness_checks = interval(TOKEN_STALENESS_CHECK_INTERVAL);
             staleness_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                let endpoints_due = self.lock().changed_endpoints.first().map(|(due_at, _)| *due_at);
+                let next_due = self.lock().throttled_changes.first().map(|(due_at, _)| *due_at);
                 tokio::select! {
                     changed = changes.next() => match changed {
                         Some(StateChange::Keys(keys)) => self.refresh_keys(&keys).await,
@@ -148,8 +151,8 @@ impl Topics {
                     _ = staleness_checks.tick(), if self.token_staleness_max.is_some() => {
                         self.refresh_matching(|topic| matches!(topic, Topic::Token(_))).await;
                     }
-                    () = sleep_until(endpoints_due.unwrap_or_else(Instant::now)), if endpoints_due.is_some() => {
-                        self.refresh_next_endpoints();
+                    () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {
+                        self.refresh_next_throttled();
                         tokio::task::yield_now().await;
                     }
                 }
@@ -177,8 +180,8 @@ impl Topics {
 
     async fn refresh_topics(&self, topics: BTreeSet<Arc<Topic>>) {
         for topic in topics {
-            if topic.is_endpoints() {
-                self.lock().schedule_endpoints(topic);
+            if topic.is_catalog() {
+                self.lock().schedule_refresh(topic);
             } else if let Some(feed) = self.lock().feeds.get_mut(&topic) {
                 self.refresh(&topic, feed);
             }
@@ -187,14 +190,14 @@ impl Topics {
         }
     }
 
-    /// Re-evaluates only one service, so that a revocation does not wait for all changed services.
-    fn refresh_next_endpoints(&self) {
+    /// Re-evaluates only one catalog topic, so that a revocation does not wait for all changed ones.
+    fn refresh_next_throttled(&self) {
         let mut registry = self.lock();
-        let Some((due_at, topic)) = registry.changed_endpoints.pop_first() else { return };
+        let Some((due_at, topic)) = registry.throttled_changes.pop_first() else { return };
 
         // A feed with another time was created after the change.
         if let Some(feed) = registry.feeds.get_mut(&topic).filter(|feed| feed.throttled_until == due_at) {
-            feed.throttled_until = Instant::now() + ENDPOINTS_INTERVAL;
+            feed.throttled_until = Instant::now() + CATALOG_INTERVAL;
             self.refresh(&topic, feed);
         }
     }
@@ -225,6 +228,7 @@ impl Topics {
             Topic::Destination(name) | Topic::DestinationAt(name, _) => WatchKey::intentions_matching(name).to_vec(),
             Topic::Revoked => vec![WatchKey::Revocations],
             Topic::Endpoints(service) => vec![WatchKey::for_service(service)],
+            Topic::Query(_) => vec![WatchKey::Queries],
         };
 
         let value = Arc::new(TopicValue { revision: state.index(), update });
@@ -249,6 +253,10 @@ impl Topics {
                 Update::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))
             }
             Topic::Endpoints(service) => Update::Endpoints(encode_endpoints(&state.catalog().endpoints(service))),
+            Topic::Query(name_or_id) => {
+                let query = state.catalog().find_query(name_or_id);
+                Update::Query(encode_query(query.map(|query| &query.target)))
+            }
         }
     }
 
@@ -281,9 +289,9 @@ impl TopicRegistry {
         self.feeds.get_key_value(&topic).map_or_else(|| Arc::new(topic), |(known, _)| known.clone())
     }
 
-    fn schedule_endpoints(&mut self, topic: Arc<Topic>) {
+    fn schedule_refresh(&mut self, topic: Arc<Topic>) {
         if let Some(feed) = self.feeds.get(&topic) {
-            self.changed_endpoints.insert((feed.throttled_until, topic));
+            self.throttled_changes.insert((feed.throttled_until, topic));
         }
     }
 
@@ -309,7 +317,7 @@ impl TopicRegistry {
         let Some(mut feed) = self.feeds.remove(topic) else { return };
         if feed.subscribers.remove(&subscriber).is_some() {
             self.subscription_count -= 1;
-            self.endpoint_subscription_count -= usize::from(topic.is_endpoints());
+            self.catalog_subscription_count -= usize::from(topic.is_catalog());
         }
         self.store(topic.clone(), feed);
     }

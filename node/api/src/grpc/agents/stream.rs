@@ -99,7 +99,7 @@ impl AgentStream {
             let mut subscriptions = self.context.topics.register_stream();
             let mut lookups = TokenLookups::new(self.lookups.clone());
             let mut readable = ReadableTopics::default();
-            let mut endpoints = subscriptions.endpoint_updates();
+            let mut catalog_updates = subscriptions.catalog_updates();
             let mut endpoint_turn = EndpointTurn::default();
 
             if let Err(status) = self.subscribe_to_agent(&mut subscriptions) {
@@ -181,8 +181,8 @@ impl AgentStream {
                             return;
                         }
                     }
-                    () = async { endpoint_turn.wait(&self.large_updates, endpoints.next_size().await).await } => {
-                        if let Some((number, value)) = endpoints.take() {
+                    () = async { endpoint_turn.wait(&self.large_updates, catalog_updates.next_size().await).await } => {
+                        if let Some((number, value)) = catalog_updates.take() {
                             yield Ok(response(number, &value));
                         }
                     }
@@ -280,20 +280,29 @@ impl AgentStream {
                 let protected = ProtectedTopic::Intentions(name);
                 Ok(Some(self.subscribe_if_readable((subscriptions, lookups, readable), number, by, protected)))
             }
+            Some(subscribe::What::Endpoints(_) | subscribe::What::Query(_)) if !self.supports_catalog() => {
+                Ok(Some(self.unavailable(number, no_catalog_message())))
+            }
             Some(subscribe::What::Endpoints(name)) => {
                 let name = Name::parse_service("service", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
-                if !self.context.replica.state().state.cluster().supports(CATALOG) {
-                    return Ok(Some(self.unavailable(number, no_catalog_message())));
-                }
-
                 let protected = ProtectedTopic::Endpoints(name);
                 Ok(Some(self.subscribe_if_readable((subscriptions, lookups, readable), number, by, protected)))
+            }
+            // A query contains no addresses, so it needs no token. The agent authorizes each of its callers.
+            Some(subscribe::What::Query(name_or_id)) => {
+                let query = Name::parse("query", &name_or_id);
+                let query = query.map_err(|error| Status::invalid_argument(error.to_string()))?;
+                Ok(Some(self.subscribe_to_topic(subscriptions, number, Topic::Query(query))))
             }
             Some(subscribe::What::Revoked(Nothing {})) => {
                 Ok(Some(self.subscribe_to_topic(subscriptions, number, Topic::Revoked)))
             }
         }
+    }
+
+    fn supports_catalog(&self) -> bool {
+        self.context.replica.state().state.cluster().supports(CATALOG)
     }
 
     /// Subscribes to a topic if one of the agent's tokens may read it, and returns the first response.

@@ -1,11 +1,11 @@
-//! Limits the open endpoint watches, so that no program or namespace can occupy all of the agent's endpoint topics.
+//! Limits the open catalog watches, so that no program or namespace can occupy all of the agent's catalog topics.
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_agent::state_cache::ENDPOINT_TOPICS_MAX;
+use carrack_agent::state_cache::CATALOG_TOPICS_MAX;
 use carrack_authority::spiffe::Name;
 use carrack_base::local_sockets::Caller;
 use tonic::Status;
@@ -15,7 +15,7 @@ use crate::socket::connection::ConnectionOwner;
 /// Maximum number of watches per Unix user or pod. A gateway needs up to 4,096.
 const WATCHES_PER_CALLER_MAX: usize = 5_120;
 /// Maximum number of watches of all callers whose tokens belong to one namespace.
-const WATCHES_PER_NAMESPACE_MAX: usize = ENDPOINT_TOPICS_MAX / 4 * 3;
+const WATCHES_PER_NAMESPACE_MAX: usize = CATALOG_TOPICS_MAX / 4 * 3;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum WatchOwner {
@@ -34,8 +34,8 @@ impl WatchOwner {
         }
 
         Err(Status::resource_exhausted(format!(
-            "the calling program's {scope} has reached its limit of {limit} service watches on this agent; remove \
-             upstreams, or move some proxies or gateways to another host"
+            "the calling program's {scope} has reached its limit of {limit} service and query watches on this agent; \
+             remove upstreams, or move some proxies or gateways to another host"
         )))
     }
 }

@@ -156,8 +156,14 @@ fn fill(metrics: &Metrics) {
     metrics.set_agent_status(&AgentReading {
         server: 0,
         last_contact: None,
-        subscriptions: [TopicKind::Token, TopicKind::Destination, TopicKind::Revoked, TopicKind::Endpoints]
-            .map(|kind| (kind, 0)),
+        subscriptions: [
+            TopicKind::Token,
+            TopicKind::Destination,
+            TopicKind::Revoked,
+            TopicKind::Endpoints,
+            TopicKind::Query,
+        ]
+        .map(|kind| (kind, 0)),
     });
 }
 

@@ -170,7 +170,7 @@ pub struct AgentReading {
     /// The time of the last message from any server.
     pub last_contact: Option<Timestamp>,
     /// The number of topics of each kind, such as a service's intentions, for which the agent subscribes to updates.
-    pub subscriptions: [(TopicKind, usize); 4],
+    pub subscriptions: [(TopicKind, usize); 5],
 }
 
 impl super::Metrics {

@@ -8,19 +8,19 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::{EndpointUpdates, Topic, TopicRegistry, TopicValue, Topics};
+use super::{CatalogUpdates, Topic, TopicRegistry, TopicValue, Topics};
 
 /// Maximum number of subscriptions per stream. It is slightly higher than an agent's own limit.
 const STREAM_SUBSCRIPTIONS_MAX: usize = 25_000;
 /// Maximum number of subscriptions per server: 50 topics for each of 10,000 agents, at about 200 bytes each.
 const SERVER_SUBSCRIPTIONS_MAX: usize = 500_000;
-/// Maximum number of endpoint subscriptions per stream, slightly above an agent's own limit. They do not count toward
+/// Maximum number of catalog subscriptions per stream, slightly above an agent's own limit. They do not count toward
 /// the limits above, so they never displace a subscription to a token or to revocations.
-const STREAM_ENDPOINTS_MAX: usize = 17_000;
-/// The number of endpoint subscriptions on a server from which each stream gets only its reserved ones.
-const SERVER_ENDPOINTS_MAX: usize = 250_000;
-/// The number of endpoint subscriptions that a stream can have regardless of the other streams.
-const STREAM_ENDPOINTS_RESERVED: usize = 32;
+const STREAM_CATALOG_MAX: usize = 17_000;
+/// The number of catalog subscriptions on a server from which each stream gets only its reserved ones.
+const SERVER_CATALOG_MAX: usize = 250_000;
+/// The number of catalog subscriptions that a stream can have regardless of the other streams.
+const STREAM_CATALOG_RESERVED: usize = 32;
 
 /// A subscription limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,13 +36,13 @@ pub enum SubscriptionLimitError {
          agents; either there are too few servers, or the agents are concentrated on a few of them"
     )]
     PerServer,
-    #[error("an agent can subscribe to the addresses of at most {STREAM_ENDPOINTS_MAX} services")]
-    EndpointsPerStream,
+    #[error("an agent can subscribe to at most {STREAM_CATALOG_MAX} services and prepared queries")]
+    CatalogPerStream,
     #[error(
-        "this server has reached its limit of {SERVER_ENDPOINTS_MAX} subscriptions to the addresses of services, and \
-         accepts only {STREAM_ENDPOINTS_RESERVED} per agent; add servers, or remove unused upstreams"
+        "this server has reached its limit of {SERVER_CATALOG_MAX} subscriptions to services and prepared queries, \
+         and accepts only {STREAM_CATALOG_RESERVED} per agent; add servers, or remove unused upstreams"
     )]
-    EndpointsPerServer,
+    CatalogPerServer,
 }
 
 /// The pending updates of one stream: the latest value of each changed topic, keyed by subscription number.
@@ -57,10 +57,10 @@ pub struct Subscriptions {
     topics: Arc<Topics>,
     stream: u64,
     notifier: Arc<Notifier>,
-    endpoint_notifier: Arc<Notifier>,
+    catalog_notifier: Arc<Notifier>,
     items: BTreeMap<u32, Arc<Topic>>,
-    /// The number of `items` that are for endpoints.
-    endpoint_count: usize,
+    /// The number of `items` that are for catalog topics.
+    catalog_count: usize,
 }
 
 impl Topics {
@@ -72,9 +72,9 @@ impl Topics {
             topics: self.clone(),
             stream: registry.streams,
             notifier: Arc::default(),
-            endpoint_notifier: Arc::default(),
+            catalog_notifier: Arc::default(),
             items: BTreeMap::new(),
-            endpoint_count: 0,
+            catalog_count: 0,
         }
     }
 }
@@ -88,8 +88,8 @@ impl Subscriptions {
 
         let topic = registry.intern(topic);
         let mut feed = match registry.feeds.remove(&topic) {
-            // If the list is outdated, this subscriber receives the next update together with the others.
-            Some(feed) if topic.is_endpoints() => feed,
+            // If the value is outdated, this subscriber receives the next update together with the others.
+            Some(feed) if topic.is_catalog() => feed,
             Some(mut feed) => {
                 self.topics.refresh(&topic, &mut feed);
                 feed
@@ -101,8 +101,8 @@ impl Subscriptions {
         if !value.is_terminal() {
             feed.subscribers.insert((self.stream, number), self.notifier_for(&topic).clone());
             registry.subscription_count += 1;
-            registry.endpoint_subscription_count += usize::from(topic.is_endpoints());
-            self.endpoint_count += usize::from(topic.is_endpoints());
+            registry.catalog_subscription_count += usize::from(topic.is_catalog());
+            self.catalog_count += usize::from(topic.is_catalog());
             self.items.insert(number, topic.clone());
         }
         registry.store(topic, feed);
@@ -110,38 +110,38 @@ impl Subscriptions {
     }
 
     fn check_limits(&self, registry: &TopicRegistry, topic: &Topic) -> Result<(), SubscriptionLimitError> {
-        if topic.is_endpoints() {
-            return self.check_endpoint_limits(registry);
+        if topic.is_catalog() {
+            return self.check_catalog_limits(registry);
         }
 
-        if self.items.len() - self.endpoint_count >= STREAM_SUBSCRIPTIONS_MAX {
+        if self.items.len() - self.catalog_count >= STREAM_SUBSCRIPTIONS_MAX {
             return Err(SubscriptionLimitError::PerStream);
         }
-        if registry.subscription_count - registry.endpoint_subscription_count >= SERVER_SUBSCRIPTIONS_MAX {
+        if registry.subscription_count - registry.catalog_subscription_count >= SERVER_SUBSCRIPTIONS_MAX {
             return Err(SubscriptionLimitError::PerServer);
         }
         Ok(())
     }
 
-    fn check_endpoint_limits(&self, registry: &TopicRegistry) -> Result<(), SubscriptionLimitError> {
-        if self.endpoint_count >= STREAM_ENDPOINTS_MAX {
-            return Err(SubscriptionLimitError::EndpointsPerStream);
+    fn check_catalog_limits(&self, registry: &TopicRegistry) -> Result<(), SubscriptionLimitError> {
+        if self.catalog_count >= STREAM_CATALOG_MAX {
+            return Err(SubscriptionLimitError::CatalogPerStream);
         }
 
-        let is_server_full = registry.endpoint_subscription_count >= SERVER_ENDPOINTS_MAX;
-        if is_server_full && self.endpoint_count >= STREAM_ENDPOINTS_RESERVED {
-            return Err(SubscriptionLimitError::EndpointsPerServer);
+        let is_server_full = registry.catalog_subscription_count >= SERVER_CATALOG_MAX;
+        if is_server_full && self.catalog_count >= STREAM_CATALOG_RESERVED {
+            return Err(SubscriptionLimitError::CatalogPerServer);
         }
         Ok(())
     }
 
     fn notifier_for(&self, topic: &Topic) -> &Arc<Notifier> {
-        if topic.is_endpoints() { &self.endpoint_notifier } else { &self.notifier }
+        if topic.is_catalog() { &self.catalog_notifier } else { &self.notifier }
     }
 
-    /// Returns the receiver of changed endpoint lists, which [`Self::changed`] omits.
-    pub fn endpoint_updates(&self) -> EndpointUpdates {
-        EndpointUpdates::new(self.endpoint_notifier.clone(), self.notifier.clone())
+    /// Returns the receiver of changed catalog topics, which [`Self::changed`] omits.
+    pub fn catalog_updates(&self) -> CatalogUpdates {
+        CatalogUpdates::new(self.catalog_notifier.clone(), self.notifier.clone())
     }
 
     /// Cancels a subscription.
@@ -149,7 +149,7 @@ impl Subscriptions {
         let Some(topic) = self.items.remove(&number) else { return };
         self.topics.lock().unsubscribe(&topic, (self.stream, number));
         self.notifier_for(&topic).lock().remove(&number);
-        self.endpoint_count -= usize::from(topic.is_endpoints());
+        self.catalog_count -= usize::from(topic.is_catalog());
     }
 
     /// Returns the number of subscriptions.

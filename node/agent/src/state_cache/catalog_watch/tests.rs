@@ -1,4 +1,4 @@
-//! Tests of the endpoint topics: the feature level gate, outages, retries and bounds.
+//! Tests of the catalog topics: the feature level gate, outages, retries and bounds.
 
 use carrack_authority::{catalog::EndpointHealth, id::Revision};
 use futures::FutureExt;
@@ -23,7 +23,7 @@ fn list(health: EndpointHealth) -> Vec<Endpoint> {
     vec![Endpoint { address: ([192, 0, 2, 1], 8443).into(), health }]
 }
 
-fn poll(watch: &mut EndpointsWatch) -> Option<Result<Vec<Endpoint>, EndpointsError>> {
+fn poll(watch: &mut CatalogWatch<Arc<[Endpoint]>>) -> Option<Result<Vec<Endpoint>, CatalogWatchError>> {
     watch.next().now_or_never().map(|result| result.map(|endpoints| endpoints.to_vec()))
 }
 
@@ -42,7 +42,7 @@ fn log_in(cache: &StateCache, token: u128) {
 }
 
 /// Returns a watch of `web` that has delivered one passing endpoint.
-fn established_watch() -> (Arc<StateCache>, EndpointsWatch) {
+fn established_watch() -> (Arc<StateCache>, CatalogWatch<Arc<[Endpoint]>>) {
     let cache = state_cache();
     cache.record_catalog_revision(HEARTBEAT);
     log_in(&cache, 1);
@@ -63,7 +63,7 @@ async fn subscription_waits_for_a_server_with_a_catalog() {
     assert_eq!(requests(&cache), []);
 
     cache.record_catalog_revision(CatalogRevision::Unsupported);
-    assert_eq!(poll(&mut watch), Some(Err(EndpointsError::Unsupported)));
+    assert_eq!(poll(&mut watch), Some(Err(CatalogWatchError::Unsupported)));
     assert_eq!(requests(&cache), []);
 
     cache.record_catalog_revision(HEARTBEAT);
@@ -95,7 +95,7 @@ async fn list_survives_an_outage_and_a_restart_of_its_watcher() {
 #[tokio::test]
 async fn failed_subscription_is_retried_after_a_heartbeat_or_a_new_login() {
     let (cache, mut watch) = established_watch();
-    cache.on_endpoints_unavailable(&web(), "overloaded".into());
+    cache.on_catalog_topic_unavailable(&Topic::Endpoints(web()), "overloaded".into());
     assert_eq!(poll(&mut watch), None);
     assert_eq!(requests(&cache), []);
 
@@ -103,7 +103,7 @@ async fn failed_subscription_is_retried_after_a_heartbeat_or_a_new_login() {
     assert_eq!(requests(&cache), [subscription(1)]);
 
     cache.on_token_not_found(&topic_of(1));
-    cache.on_endpoints_unavailable(&web(), "not authorized".into());
+    cache.on_catalog_topic_unavailable(&Topic::Endpoints(web()), "not authorized".into());
     log_in(&cache, 2);
     watch.set_secret(secret(2));
     assert_eq!(requests(&cache), [subscription(2)]);
@@ -127,12 +127,12 @@ async fn only_unwatched_lists_become_idle() {
     let (cache, watch) = established_watch();
     tokio::time::advance(IDLE_MAX).await;
     cache.unsubscribe_idle();
-    assert_eq!(cache.lock().endpoints.count(), 1);
+    assert_eq!(cache.lock().catalog.topics().count(), 1);
 
     drop(watch);
     tokio::time::advance(IDLE_MAX).await;
     cache.unsubscribe_idle();
-    assert_eq!(cache.lock().endpoints.count(), 0);
+    assert_eq!(cache.lock().catalog.topics().count(), 0);
 }
 
 #[tokio::test]
@@ -140,10 +140,57 @@ async fn full_cache_evicts_only_unwatched_lists() {
     let (cache, watch) = established_watch();
     let open = |number| cache.watch_endpoints(&service(&format!("service-{number}")), secret(1));
 
-    let _others: Vec<_> = (1..ENDPOINT_TOPICS_MAX).map(|number| open(number).unwrap()).collect();
-    assert_eq!(open(0).err(), Some(EndpointsError::TooManyServices));
+    let _others: Vec<_> = (1..CATALOG_TOPICS_MAX).map(|number| open(number).unwrap()).collect();
+    assert_eq!(open(0).err(), Some(CatalogWatchError::TooManyTopics));
+    assert_eq!(cache.watch_query(&web(), secret(1)).err(), Some(CatalogWatchError::TooManyTopics));
 
     drop(watch);
     assert!(open(0).is_ok());
     assert_eq!(cache.token_count(), 1);
+}
+
+fn target(name: &str) -> QueryTarget {
+    QueryTarget { service: service(name), only_passing: false, connect: true, failover: Vec::new() }
+}
+
+#[tokio::test]
+async fn query_waits_for_a_server_and_follows_each_change() {
+    let cache = state_cache();
+    let mut watch = cache.watch_query(&web(), secret(1)).unwrap();
+    assert_eq!(requests(&cache), []);
+
+    cache.record_catalog_revision(HEARTBEAT);
+    assert_eq!(requests(&cache), [TopicRequest::Subscribe(Topic::Query(web()), None)]);
+
+    for value in [None, Some(target("web")), Some(target("shop/web")), None] {
+        assert_eq!(watch.next().now_or_never(), None);
+        cache.update_query(&web(), value.clone());
+        assert_eq!(watch.next().now_or_never(), Some(Ok(value)));
+    }
+
+    drop(watch);
+    assert_eq!(requests(&cache), [TopicRequest::Unsubscribe(Topic::Query(web()))]);
+}
+
+#[tokio::test]
+async fn query_survives_an_outage_until_a_server_reports_its_deletion() {
+    let (cache, mut service_with_same_name) = established_watch();
+    let watch = cache.watch_query(&web(), secret(1)).unwrap();
+    requests(&cache);
+    cache.update_query(&web(), Some(target("db")));
+
+    cache.on_catalog_topic_unavailable(&Topic::Query(web()), "overloaded".into());
+    cache.record_disconnect("unreachable".into());
+    drop(watch);
+
+    let mut watch = cache.watch_query(&web(), secret(1)).unwrap();
+    assert_eq!(watch.next().now_or_never(), Some(Ok(Some(target("db")))));
+
+    cache.resubscribe_all();
+    cache.record_catalog_revision(HEARTBEAT);
+    assert!(requests(&cache).contains(&TopicRequest::Subscribe(Topic::Query(web()), None)));
+
+    cache.update_query(&web(), None);
+    assert_eq!(watch.next().now_or_never(), Some(Ok(None)));
+    assert_eq!(poll(&mut service_with_same_name), None);
 }

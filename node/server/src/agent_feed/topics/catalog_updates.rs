@@ -1,5 +1,5 @@
-//! The changed endpoint lists that wait on one stream. They have their own queue, so that catalog churn never delays a
-//! revocation or a token's deletion.
+//! The changed endpoint lists and prepared queries that wait on one stream. They have their own queue, so that catalog
+//! churn never delays a revocation or a token's deletion.
 
 use std::{
     collections::BTreeMap,
@@ -9,37 +9,37 @@ use std::{
 
 use super::{TopicValue, subscription::Notifier};
 
-/// Receives the changes to the endpoint subscriptions of one stream.
-pub struct EndpointUpdates {
-    endpoints: Arc<Notifier>,
+/// Receives the changes to the catalog subscriptions of one stream.
+pub struct CatalogUpdates {
+    catalog_topics: Arc<Notifier>,
     other_topics: Arc<Notifier>,
-    /// The subscription that was taken last. Subscriptions take turns, so a slow stream still receives every list.
+    /// The subscription that was taken last. Subscriptions take turns, so a slow stream still receives every topic.
     last_number: u32,
 }
 
-impl EndpointUpdates {
-    pub(super) const fn new(endpoints: Arc<Notifier>, other_topics: Arc<Notifier>) -> Self {
-        Self { endpoints, other_topics, last_number: 0 }
+impl CatalogUpdates {
+    pub(super) const fn new(catalog_topics: Arc<Notifier>, other_topics: Arc<Notifier>) -> Self {
+        Self { catalog_topics, other_topics, last_number: 0 }
     }
 
-    /// Waits until a list has changed, and returns its encoded size. This method is cancel safe.
+    /// Waits until a topic has changed, and returns its encoded size. This method is cancel safe.
     pub async fn next_size(&self) -> usize {
         loop {
-            let size = self.next_in(&self.endpoints.lock()).map(|(_, value)| value.update.encoded_len());
+            let size = self.next_in(&self.catalog_topics.lock()).map(|(_, value)| value.update.encoded_len());
             if let Some(size) = size {
                 return size;
             }
-            self.endpoints.notified().await;
+            self.catalog_topics.notified().await;
         }
     }
 
-    /// Takes the next list with its subscription number, unless an update of another kind must be sent first.
+    /// Takes the next value with its subscription number, unless an update of another kind must be sent first.
     pub fn take(&mut self) -> Option<(u32, Arc<TopicValue>)> {
         if !self.other_topics.lock().is_empty() {
             return None;
         }
 
-        let mut pending = self.endpoints.lock();
+        let mut pending = self.catalog_topics.lock();
         self.last_number = *self.next_in(&pending)?.0;
         pending.remove_entry(&self.last_number)
     }
@@ -58,15 +58,15 @@ mod tests {
     #[test]
     fn lists_take_turns_after_all_other_topics() {
         let value = Arc::new(TopicValue { revision: 1, update: Update::Endpoints(Vec::new().into()) });
-        let mut updates = EndpointUpdates::new(Arc::default(), Arc::default());
+        let mut updates = CatalogUpdates::new(Arc::default(), Arc::default());
 
-        updates.endpoints.notify(2, value.clone());
+        updates.catalog_topics.notify(2, value.clone());
         updates.other_topics.notify(3, value.clone());
         assert_eq!(updates.take(), None);
 
         updates.other_topics.lock().clear();
         for expected in [1, 2, 1] {
-            updates.endpoints.notify(1, value.clone());
+            updates.catalog_topics.notify(1, value.clone());
             assert_eq!(updates.take().unwrap().0, expected);
         }
     }
