@@ -195,6 +195,8 @@ impl Command {
             Self::PutIntention { .. } | Self::PutServiceIntentions { .. } => "intention.write",
             Self::DeleteIntention { .. } | Self::DeleteServiceIntentions { .. } => "intention.delete",
             Self::PutServiceNames { .. } | Self::AssignNames(_) | Self::AssignDelegatedNames(_) => "dns-names.write",
+            Self::PutQuery { .. } => "query.write",
+            Self::DeleteQuery { .. } => "query.delete",
             Self::PublishJwtKey(_) => "jwt-key.publish",
             Self::DeleteJwtKey { .. } => "jwt-key.revoke",
             Self::PutFederatedBundle { .. } => "bundle.write",

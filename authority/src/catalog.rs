@@ -1,4 +1,4 @@
-//! The service catalog: the instances that agents have registered, and their health.
+//! The service catalog: the instances that agents have registered, their health, and prepared queries.
 //!
 //! An address in the catalog is only a hint. A client verifies the SPIFFE ID of every instance that it connects to, so
 //! a wrong registration can make a connection fail, but cannot change the identity that the client accepts.
@@ -6,6 +6,7 @@
 mod endpoint;
 mod instance;
 mod node;
+mod query;
 mod size;
 mod update;
 mod validation;
@@ -16,6 +17,7 @@ pub use self::{
     endpoint::{Continuity, Endpoint, EndpointHealth, next_endpoints},
     instance::{Check, CheckKind, CheckStatus, Definition, Instance, InstanceKey, InstanceKind, ProxyTarget},
     node::{CatalogNode, NodeChange, NodeEvent, StoredInstance},
+    query::{FAILOVER_DATACENTERS_MAX, PreparedQuery, QUERIES_MAX, QueryId, QueryTarget},
     update::{InstanceChange, NodeResult, NodeUpdate},
     validation::{InvalidInstance, is_usable_address},
 };

@@ -17,7 +17,7 @@ use crate::{
     acme::AcmeCommand,
     agent::{AgentToken, LaggingAgents, ProvenNode},
     ca_config::{CaConfig, CaSettings},
-    catalog::{NodeChange, NodeUpdate},
+    catalog::{NodeChange, NodeUpdate, QueryId, QueryTarget},
     crl::CrlCommand,
     exposure::Dismissal,
     external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
@@ -635,5 +635,19 @@ pub enum Command {
         node: Name,
         /// The revision of the agent's record, for compare-and-set.
         expected: Revision,
+    },
+    /// Creates or replaces a prepared query.
+    PutQuery {
+        id: QueryId,
+        name: Option<Name>,
+        target: QueryTarget,
+        /// The revision of the query, for compare-and-set. Zero creates it.
+        based_on: Revision,
+    },
+    /// Deletes a prepared query, if it exists.
+    DeleteQuery {
+        id: QueryId,
+        /// The revision of the query, because the permission to delete it depends on its name.
+        based_on: Revision,
     },
 }

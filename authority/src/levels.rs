@@ -207,7 +207,7 @@ pub const EXTENDED_NAMES: FeatureLevel = FIFTH;
 pub const LEAF_LIFETIMES: FeatureLevel = FIFTH;
 /// ACME records can have extensions, each key type has its own slot, and only the generated form of a slot is ACME's.
 pub const ACME_EXTENSIONS: FeatureLevel = FIFTH;
-/// Agents can register service instances in the catalog.
+/// Agents can register service instances in the catalog, and operators can store prepared queries.
 pub const CATALOG: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
@@ -248,6 +248,8 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Resource", "Audit", AUDIT),
     ("Resource", "Namespace", NAMESPACES),
     ("RestoreChange", "AssignNames", COMMON_NAMES),
+    ("RestoreChange", "DeleteQuery", CATALOG),
+    ("RestoreChange", "PutQuery", CATALOG),
     ("RotationCause", "FollowsProvider", EXTERNAL_ROOTS),
     ("RotationCause", "LostKey", TAKEOVER),
     ("RotationCause", "NotYetValid", CLOCKS),
@@ -264,6 +266,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("WatchKey", "FederatedBundles", TRUST),
     ("WatchKey", "Flows", FLOWS),
     ("WatchKey", "JwtKeys", TRUST),
+    ("WatchKey", "Queries", CATALOG),
     ("WatchKey", "Service", CATALOG),
     ("WatchKey", "ServiceNames", SERVICE_NAMES),
     ("WatchKey", "ServicesGone", CATALOG),
@@ -399,7 +402,11 @@ impl Command {
             Self::RecordLeaf(..) | Self::AssignNames(_) => COMMON_NAMES,
             Self::Acme(_) => ACME,
             Self::Party(_) => LOADED_TRUST,
-            Self::UpdateInstances(_) | Self::UpdateNodes(_) | Self::RetireAgent { .. } => CATALOG,
+            Self::UpdateInstances(_)
+            | Self::UpdateNodes(_)
+            | Self::RetireAgent { .. }
+            | Self::PutQuery { .. }
+            | Self::DeleteQuery { .. } => CATALOG,
         }
     }
 }
@@ -497,7 +504,7 @@ impl StateRecord {
             Self::LeafNames(..) | Self::AssignedNames(_) => COMMON_NAMES,
             Self::Acme(_) => ACME,
             Self::Party(_) | Self::KeyRemoval(..) => LOADED_TRUST,
-            Self::CatalogNode(_) | Self::Instance(_) => CATALOG,
+            Self::CatalogNode(_) | Self::Instance(_) | Self::Query(_) => CATALOG,
         }
     }
 }

@@ -120,6 +120,8 @@ pub enum WatchKey {
     Service(DestinationKey),
     /// Fires when a service loses its last instance. It only supplies a revision and has no watchers.
     ServicesGone,
+    /// The prepared queries.
+    Queries,
 }
 
 impl WatchKey {

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use crate::{
     acl::{Policy, PolicyId, Role, RoleId},
+    catalog::{PreparedQuery, QueryId},
     intention::{Intention, IntentionKey, Party},
     login::{AuthMethod, BindingRule},
     spiffe::{Name, service_name},
@@ -44,6 +45,8 @@ pub enum RestoreChange {
     PutServiceNames(#[serde(deserialize_with = "service_name")] Name, BTreeSet<DnsName>),
     /// Like [`Self::PutServiceNames`], with a common name.
     AssignNames(#[serde(deserialize_with = "service_name")] Name, BTreeSet<LeafName>),
+    PutQuery(Arc<PreparedQuery>),
+    DeleteQuery(QueryId),
 }
 
 /// A consecutive part of the changes of one restore.

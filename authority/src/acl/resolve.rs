@@ -195,6 +195,16 @@ impl Authorizer {
         self.allows_in_default_namespace(Resource::Agent, node.as_str(), Access::Read)
     }
 
+    /// Returns whether the token may read a prepared query's definition. `name` is empty for an unnamed query.
+    pub fn query_read(&self, name: &str) -> bool {
+        self.allows_in_default_namespace(Resource::Query, name, Access::Read)
+    }
+
+    /// Returns whether the token may create, change or delete a prepared query. `name` is empty for an unnamed query.
+    pub fn query_write(&self, name: &str) -> bool {
+        self.allows_in_default_namespace(Resource::Query, name, Access::Write)
+    }
+
     /// Returns whether the token may read the tokens and policies of `namespace`.
     pub fn acl_read(&self, namespace: &Name) -> bool {
         self.allows(Resource::Acl, namespace.as_str(), "", Access::Read)

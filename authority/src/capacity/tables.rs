@@ -17,7 +17,7 @@ use crate::{
         ORDER_BYTES_PER_CREDENTIAL_MAX, REVOCATIONS_PER_CREDENTIAL_MAX, Resource,
     },
     agent::{AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NODE_RESERVED, AGENTS_MAX},
-    catalog::{INSTANCES_MAX, INSTANCES_PER_AGENT_MAX, INSTANCES_PER_SERVICE_MAX},
+    catalog::{INSTANCES_MAX, INSTANCES_PER_AGENT_MAX, INSTANCES_PER_SERVICE_MAX, QUERIES_MAX},
     compromise::COMPROMISED_MAX,
     crl::{
         CRLS_MAX,
@@ -453,6 +453,14 @@ pub const TABLES: &[TableLimit] = &[
         ],
         when_full: Fails { remedy: "Look for instances that no longer run with `carrack service list`" },
         count: |state| state.catalog().instance_count(),
+    },
+    TableLimit {
+        name: "prepared_queries",
+        records: "prepared queries",
+        limit: QUERIES_MAX,
+        shares: &[],
+        when_full: RefusesOperator,
+        count: |state| state.catalog().queries().count(),
     },
 ];
 

@@ -194,6 +194,8 @@ impl Command {
             | Self::UpdateInstances(_)
             | Self::UpdateNodes(_)
             | Self::RetireAgent { .. }
+            | Self::PutQuery { .. }
+            | Self::DeleteQuery { .. }
             | Self::NoteFlows(_) => true,
             Self::Acme(command) => !matches!(command, AcmeCommand::ResealKey { .. }),
             Self::Crl(command) => !matches!(command, CrlCommand::ReleaseIssuers(_)),

@@ -1,8 +1,9 @@
 //! Plans a restore into a running datacenter: the changes that make its policies, roles, intentions, auth methods,
-//! binding rules and DNS names equal to those in a backup.
+//! binding rules, DNS names and prepared queries equal to those in a backup.
 //!
 //! A namespace is restored only if both states have it. The contents of any other namespace stay as they are.
 
+mod queries;
 mod records;
 
 use std::{
@@ -52,8 +53,8 @@ pub struct RestorePlan {
 /// skipping the method.
 pub type AdaptAuthMethod<'a> = &'a dyn Fn(&AuthMethod) -> Result<AuthMethod, Box<dyn Error>>;
 
-/// Plans the restore of `backup` into `current`. In a secondary, only auth methods and binding rules are restored,
-/// because the other records belong to the primary.
+/// Plans the restore of `backup` into `current`. In a secondary, only auth methods, binding rules and prepared queries
+/// are restored, because the other records belong to the primary.
 pub fn plan(current: &State, backup: &State, adapt: AdaptAuthMethod<'_>) -> RestorePlan {
     let mut planner = Planner { current, backup, plan: RestorePlan::default() };
     if current.cluster().primary().is_none() {
@@ -66,6 +67,7 @@ pub fn plan(current: &State, backup: &State, adapt: AdaptAuthMethod<'_>) -> Rest
 
     let special = planner.auth_methods(adapt);
     planner.binding_rules(&special);
+    planner.queries();
     planner.plan
 }
 

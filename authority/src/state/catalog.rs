@@ -1,12 +1,15 @@
-//! The service catalog of this datacenter. It is neither replicated to other datacenters nor audited.
+//! The service catalog of this datacenter. It is not replicated to other datacenters. Only its prepared queries are
+//! audited and restored.
 //!
 //! A node has a record exactly while it has instances. A node without an agent is disconnected. Every instance is in
 //! the indexes of its node and its service, and in the mesh index if it accepts mTLS.
+//! The names of queries are unique ignoring case.
 
 mod index;
 mod instances;
 mod lifecycle;
 mod nodes;
+mod prepared_queries;
 mod records;
 
 use std::sync::Arc;
@@ -17,14 +20,14 @@ use self::index::InstanceIndex;
 use super::ApplyContext;
 use crate::{
     capacity::TenantCounts,
-    catalog::{CatalogNode, Definition, Endpoint, InstanceKey, StoredInstance},
+    catalog::{CatalogNode, Definition, Endpoint, InstanceKey, PreparedQuery, QueryId, StoredInstance},
     id::Revision,
     intention::DestinationKey,
     outcome::WatchKey,
     spiffe::Name,
 };
 
-/// The registered instances and their nodes.
+/// The registered instances, their nodes, and the prepared queries.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogState {
     nodes: OrdMap<Name, Arc<CatalogNode>>,
@@ -34,9 +37,11 @@ pub struct CatalogState {
     namespace_counts: TenantCounts<Name>,
     /// The number of entries in the two service indexes, for each watch key.
     watch_counts: TenantCounts<DestinationKey>,
+    queries: OrdMap<QueryId, Arc<PreparedQuery>>,
 }
 
 impl CatalogState {
+    /// Returns whether there are no instances. Prepared queries do not count.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }

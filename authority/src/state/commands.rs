@@ -175,6 +175,10 @@ impl State {
                 self.catalog.update_instances(change, &self.cluster, &self.access, updates)
             }
             Command::UpdateNodes(node_changes) => self.catalog.update_nodes(change, &self.cluster, node_changes),
+            Command::PutQuery { id, name, target, based_on } => {
+                self.catalog.put_query(change, &self.access, *id, name.as_ref(), target, *based_on)
+            }
+            Command::DeleteQuery { id, based_on } => self.catalog.delete_query(change, *id, *based_on),
             Command::PutIntention { expected, intention } => {
                 self.access.put_intention(change, &self.cluster, &self.federation, *expected, intention)
             }

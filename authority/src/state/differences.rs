@@ -59,6 +59,7 @@ pub(super) enum Subject {
     TokenSecretKey,
     Tokens,
     Acme,
+    Queries,
     // These deletions are side effects, so they come last.
     DeletedProviders,
     DeletedRemovals,
@@ -99,7 +100,7 @@ impl Differences {
 }
 
 impl State {
-    /// Returns the administrative records that differ in `after`. Certificates, traffic, the catalog and replication
+    /// Returns the administrative records that differ in `after`. Certificates, traffic, instances and replication
     /// progress are not compared. The header stands for the CA configuration.
     pub fn differences(&self, after: &Self) -> Vec<RecordChange> {
         let Self {
@@ -110,7 +111,7 @@ impl State {
             access,
             revocation,
             recovery,
-            catalog: _,
+            catalog,
             revisions: _,
             index: _,
         } = self;
@@ -123,6 +124,7 @@ impl State {
         access.compare(&after.access, &mut differences);
         revocation.compare(&after.revocation, &mut differences);
         recovery.compare(&after.recovery, &mut differences);
+        catalog.compare(&after.catalog, &mut differences);
 
         if roots.ca_config() != after.roots.ca_config() {
             differences.0.push((Subject::Config, (Some(self.head_record()), Some(after.head_record()))));

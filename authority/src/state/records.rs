@@ -24,7 +24,7 @@ use crate::{
     acme::AcmeRecord,
     agent::{Acknowledgement, Agent, AgentToken, ProvenNode},
     ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
-    catalog::{CatalogNode, StoredInstance},
+    catalog::{CatalogNode, PreparedQuery, StoredInstance},
     clock::ClusterClock,
     compromise::CompromisedServer,
     crl::CrlStateRecord,
@@ -270,6 +270,7 @@ pub enum StateRecord {
     CatalogNode(Arc<CatalogNode>),
     /// A service instance. This record follows its node's record.
     Instance(Arc<StoredInstance>),
+    Query(Arc<PreparedQuery>),
 }
 
 impl StateRecord {

@@ -3,6 +3,7 @@
 mod endpoints;
 mod lifecycle;
 mod limits;
+mod queries;
 mod updates;
 mod validation;
 

@@ -167,4 +167,6 @@ command_kinds! {
     Command::UpdateInstances(..),
     Command::UpdateNodes(..),
     Command::RetireAgent { .. },
+    Command::PutQuery { .. },
+    Command::DeleteQuery { .. },
 }

@@ -84,7 +84,7 @@ fn populated() -> State {
     state
 }
 
-fn planned(current: &State, backup: &State) -> RestorePlan {
+pub(crate) fn planned(current: &State, backup: &State) -> RestorePlan {
     plan(current, backup, &|method| Ok(method.clone()))
 }
 
@@ -96,7 +96,7 @@ fn described(plan: &RestorePlan) -> Vec<String> {
 }
 
 /// Stages each change in its own chunk, and returns the command that commits them.
-fn stage(state: &mut State, changes: Vec<RestoreChange>) -> Command {
+pub(crate) fn stage(state: &mut State, changes: Vec<RestoreChange>) -> Command {
     let expected = state.restorable_revision();
     let chunks = changes.len() as u64;
     for (change, number) in changes.into_iter().zip(0..) {

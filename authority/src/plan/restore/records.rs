@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use crate::{
     acl::{Policy, PolicyId, Role, RoleId},
+    catalog::{PreparedQuery, QueryId},
     id::Revision,
     intention::{Intention, IntentionKey},
     login::{AuthMethod, BindingRule},
@@ -158,6 +159,31 @@ impl Restorable for BindingRule {
 
     fn delete(&self) -> RestoreChange {
         RestoreChange::DeleteBindingRule(self.id)
+    }
+}
+
+impl Restorable for PreparedQuery {
+    type Key = QueryId;
+    const KIND: &'static str = "prepared query";
+
+    fn restore_key(&self) -> Self::Key {
+        self.id
+    }
+
+    fn label(&self) -> String {
+        PreparedQuery::label(self)
+    }
+
+    fn content(&self) -> Self {
+        Self { created: NO_REVISION, modified: NO_REVISION, ..self.clone() }
+    }
+
+    fn put(self) -> RestoreChange {
+        RestoreChange::PutQuery(Arc::new(self))
+    }
+
+    fn delete(&self) -> RestoreChange {
+        RestoreChange::DeleteQuery(self.id)
     }
 }
 

@@ -6,38 +6,64 @@ use crate::{acl::Role, state::ApplyContext};
 
 impl CatalogState {
     pub(in crate::state) fn on_recover(&mut self) {
-        // The backup's instances stay, so proxies have addresses until the agents report again.
-        let Self { nodes: _, by_node: _, by_service: _, by_mesh_service: _, namespace_counts: _, watch_counts: _ } =
-            self;
+        // The backup's instances and queries stay, so proxies have addresses until the agents report again.
+        let Self {
+            nodes: _,
+            by_node: _,
+            by_service: _,
+            by_mesh_service: _,
+            namespace_counts: _,
+            watch_counts: _,
+            queries: _,
+        } = self;
     }
 
     /// Runs after a promotion, a reattachment or the removal of another datacenter.
     pub(in crate::state) fn on_federation_change(&mut self) {
-        // Instances belong to this datacenter, whichever role it has.
-        let Self { nodes: _, by_node: _, by_service: _, by_mesh_service: _, namespace_counts: _, watch_counts: _ } =
-            self;
+        // Instances and queries belong to this datacenter, whichever role it has.
+        let Self {
+            nodes: _,
+            by_node: _,
+            by_service: _,
+            by_mesh_service: _,
+            namespace_counts: _,
+            watch_counts: _,
+            queries: _,
+        } = self;
     }
 
     pub(in crate::state) fn on_delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) {
         let Self {
-            by_service,
-            namespace_counts,
-            // The calls below update these.
+            queries,
+            // `delete_instances_in` updates these.
+            by_service: _,
+            namespace_counts: _,
             nodes: _,
             by_node: _,
             by_mesh_service: _,
             watch_counts: _,
         } = self;
 
-        let Some(namespace) = namespace_counts.tenants().find(|name| name.as_str() == record.namespace()) else {
+        let obsolete = queries.values().filter(|query| query.target.service.namespace() == record.namespace());
+        let ids: Vec<_> = obsolete.map(|query| query.id).collect();
+        for id in ids {
+            self.remove_query(change, id);
+        }
+
+        self.delete_instances_in(change, record);
+    }
+
+    fn delete_instances_in(&mut self, change: &mut ApplyContext, record: &Role) {
+        let Some(namespace) = self.namespace_counts.tenants().find(|name| name.as_str() == record.namespace()) else {
             return;
         };
 
         // The namespace is a prefix of its services' names, so they are adjacent and sort shortly after it.
-        let instances: Vec<_> = by_service
+        let instances: Vec<_> = self
+            .by_service
             .starting_at(namespace)
             .filter(|stored| stored.instance.definition.service.namespace() == namespace.as_str())
-            .take(namespace_counts.get(namespace))
+            .take(self.namespace_counts.get(namespace))
             .map(|stored| (stored.node.clone(), stored.instance.definition.key()))
             .collect();
 

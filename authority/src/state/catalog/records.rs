@@ -1,8 +1,9 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use super::CatalogState;
 use crate::state::{
     InvalidSnapshot, StateRecord,
+    differences::{Differences, Subject},
     records::{
         contradiction, ensure_unique,
         sections::{Section, Sections},
@@ -14,6 +15,7 @@ impl CatalogState {
         let Self {
             nodes,
             by_node,
+            queries,
             // These are rebuilt from the instances.
             by_service: _,
             by_mesh_service: _,
@@ -23,6 +25,7 @@ impl CatalogState {
 
         sections.add(Section::CatalogNodes, nodes.values().cloned().map(StateRecord::CatalogNode));
         sections.add(Section::Instances, by_node.all().cloned().map(StateRecord::Instance));
+        sections.add(Section::Queries, queries.values().cloned().map(StateRecord::Query));
     }
 
     pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
@@ -34,8 +37,17 @@ impl CatalogState {
                 Err(contradiction(format!("an instance on the node `{}`", stored.node), "the node does not exist"))
             }
             StateRecord::Instance(stored) => ensure_unique("a service instance", self.insert(stored)),
+            StateRecord::Query(query) => {
+                let same_name = query.name.as_ref().and_then(|name| self.query_by_name(name));
+                ensure_unique("the name of a prepared query", same_name)?;
+                ensure_unique("a prepared query", self.queries.insert(query.id, query))
+            }
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        differences.table(Subject::Queries, [&self.queries, &after.queries], StateRecord::Query);
     }
 
     /// Runs the check that needs all records.

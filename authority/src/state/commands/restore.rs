@@ -19,9 +19,9 @@ impl State {
     /// Returns the tables that a restore writes. Auth methods and binding rules share the watch key of policies.
     const fn restorable_tables(&self) -> &'static [WatchKey] {
         if self.cluster.primary().is_some() {
-            &[WatchKey::Policies]
+            &[WatchKey::Policies, WatchKey::Queries]
         } else {
-            &[WatchKey::Policies, WatchKey::Intentions, WatchKey::ServiceNames]
+            &[WatchKey::Policies, WatchKey::Intentions, WatchKey::ServiceNames, WatchKey::Queries]
         }
     }
 
@@ -44,6 +44,7 @@ impl State {
         let changes = || staged.values().flat_map(|staged| &staged.chunk.changes);
         for next in changes() {
             restored.access.release_name(next);
+            restored.catalog.release_query_name(&mut restoring, next);
         }
         for next in changes() {
             restored.apply_restore_change(&mut restoring, next)?;
@@ -105,6 +106,15 @@ impl State {
                 self.restore_service_names(change, service, &leaf_names(names))
             }
             RestoreChange::AssignNames(service, names) => self.restore_service_names(change, service, names),
+            RestoreChange::PutQuery(query) => {
+                let based_on = self.catalog.query_revision(query.id);
+                let name = query.name.as_ref();
+                self.catalog.put_query(change, &self.access, query.id, name, &query.target, based_on).map(drop)
+            }
+            RestoreChange::DeleteQuery(id) => {
+                self.catalog.remove_query(change, *id);
+                Ok(())
+            }
         }
     }
 }

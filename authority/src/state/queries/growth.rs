@@ -32,6 +32,7 @@ impl State {
             | Command::PutFederatedBundle { expected, .. }
             | Command::PutIntention { expected, .. }
             | Command::PutServiceNames { expected, .. } => is_new(expected),
+            Command::PutQuery { based_on, .. } => is_new(based_on),
             Command::Acme(command) => !matches!(
                 command,
                 AcmeCommand::ResealKey { .. } | AcmeCommand::UpdateAccount { .. } | AcmeCommand::Revoke { .. }
@@ -72,6 +73,7 @@ impl State {
             | Command::RemoveAgent { .. }
             | Command::RetireAgent { .. }
             | Command::UpdateNodes(_)
+            | Command::DeleteQuery { .. }
             | Command::Release { .. }
             | Command::DeleteIntention { .. }
             | Command::DeleteServiceIntentions { .. }

@@ -176,7 +176,9 @@ impl State {
             | StateRecord::Switchover(_)
             | StateRecord::HandbackHold => self.recovery.load_record(record),
 
-            StateRecord::CatalogNode(_) | StateRecord::Instance(_) => self.catalog.load_record(record),
+            StateRecord::CatalogNode(_) | StateRecord::Instance(_) | StateRecord::Query(_) => {
+                self.catalog.load_record(record)
+            }
 
             StateRecord::Modified(..) | StateRecord::Changed(..) | StateRecord::Forgotten(..) => {
                 self.revisions.load_record(record, self.index)

@@ -105,6 +105,7 @@ pub(in crate::state) enum Section {
     LeafLifetimes,
     CatalogNodes,
     Instances,
+    Queries,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -58,7 +58,9 @@ impl StateRecord {
             Self::Policy(_) | Self::Role(_) | Self::Intention(_) | Self::ServiceNames(_) | Self::AssignedNames(_) => {
                 (true, true, true, Never)
             }
-            Self::SourceOrder(..) | Self::AuthMethod(_) | Self::BindingRule(_) => (false, true, true, Never),
+            Self::SourceOrder(..) | Self::AuthMethod(_) | Self::BindingRule(_) | Self::Query(_) => {
+                (false, true, true, Never)
+            }
             // Only the primary decides which secondaries can be promoted.
             Self::ForbiddenPromotion(_) => (true, true, false, Never),
             // These are replicated from feature level 5.

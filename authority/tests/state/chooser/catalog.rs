@@ -1,19 +1,23 @@
-//! Generates the commands that change instances and the connectivity of their nodes.
+//! Generates the commands that change instances, the connectivity of their nodes, and prepared queries.
 
 use carrack_authority::{
     Command, State,
-    catalog::{CheckStatus, InstanceChange, NodeChange, NodeEvent},
+    catalog::{CheckStatus, FAILOVER_DATACENTERS_MAX, InstanceChange, NodeChange, NodeEvent, QueryId, QueryTarget},
     spiffe::Name,
 };
 
 use super::Chooser;
 use crate::{
-    catalog::{native, plain, put, sidecar, update},
+    catalog::{native, plain, put, service_name, sidecar, update},
     world::*,
 };
 
 impl Chooser<'_> {
     pub(super) fn catalog_command(&mut self, state: &State) -> Command {
+        if self.once_in(3) {
+            return self.query_command(state);
+        }
+
         let Some(agent) = self.pick(state.cluster().agents()) else { return self.agent_command(state) };
 
         match self.below(8) {
@@ -21,6 +25,24 @@ impl Chooser<'_> {
             5..7 => self.node_changes(state),
             _ => Command::RetireAgent { node: agent.node.clone(), expected: self.expected(Some(agent.modified)) },
         }
+    }
+
+    fn query_command(&mut self, state: &State) -> Command {
+        let id = QueryId(self.uuid(3));
+        let based_on = self.expected(state.catalog().query(&id).map(|query| query.modified));
+        if self.once_in(4) {
+            return Command::DeleteQuery { id, based_on };
+        }
+
+        let mut query_name = self.of(&[Some("web"), Some("Web"), Some("db"), None]).map(name);
+        self.spoil(&mut query_name, &[Some(name(&id.to_string()))]);
+
+        let mut failover = vec![name("dc2")];
+        self.spoil(&mut failover, &[Vec::new(), vec![name("dc2"); FAILOVER_DATACENTERS_MAX + 1]]);
+
+        let service = service_name(self.of(&["web", "db", "team-10/web"]));
+        let target = QueryTarget { service, only_passing: self.once_in(2), connect: self.once_in(2), failover };
+        Command::PutQuery { id, name: query_name, target, based_on }
     }
 
     fn instance_update(&mut self, state: &State, node: &Name) -> Command {

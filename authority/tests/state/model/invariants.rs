@@ -40,6 +40,14 @@ pub(super) fn check_state(state: &State) {
     check_intentions(state);
     check_names(state);
     check_catalog(state);
+    check_queries(state);
+}
+
+fn check_queries(state: &State) {
+    for query in state.catalog().queries() {
+        assert!(query.modified <= state.modified(&WatchKey::Queries));
+        assert!(query.name.iter().all(|name| state.catalog().find_query(name) == Some(query)));
+    }
 }
 
 /// Checks the catalog's nodes, indexes and revisions against a full scan.

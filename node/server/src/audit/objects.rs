@@ -37,7 +37,7 @@ type Object = (String, Value);
 
 /// Describes a record of `state` for the audit log.
 pub fn describe(record: &StateRecord, state: &State) -> Option<Description> {
-    let describers = [access_control, certificate_authority, membership, datacenter];
+    let describers = [access_control, certificate_authority, membership, datacenter, prepared_query];
     let (target, value) = describers.into_iter().find_map(|describe| describe(record, state))?;
     Some(Description { target, value })
 }
@@ -233,6 +233,24 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
         }
         _ => return None,
     })
+}
+
+fn prepared_query(record: &StateRecord, _: &State) -> Option<Object> {
+    let StateRecord::Query(query) = record else { return None };
+    let target = &query.target;
+
+    let value = json!({
+        "ID": query.id.to_string(),
+        "Name": query.acl_name(),
+        "Service": {
+            "Service": target.service.local(),
+            "Namespace": target.service.namespace(),
+            "OnlyPassing": target.only_passing,
+            "Connect": target.connect,
+            "Failover": { "Datacenters": texts(&target.failover) },
+        },
+    });
+    Some((format!("query/{}", query.label()), value))
 }
 
 fn membership(record: &StateRecord, _: &State) -> Option<Object> {

@@ -64,8 +64,8 @@ impl VerifiedBackup {
         }
 
         Err(ServiceError::Conflict(
-            "nothing was restored, because other clients kept changing policies, roles, intentions or auth methods \
-             during the restore; stop those clients and restore again"
+            "nothing was restored, because other clients kept changing policies, roles, intentions, auth methods or \
+             prepared queries during the restore; stop those clients and restore again"
                 .into(),
         ))
     }

@@ -42,8 +42,9 @@ pub enum SnapshotCommand {
     },
     /// Verify a backup without contacting a server, and show what it contains
     Inspect(InspectArguments),
-    /// Undo a bad change: restore policies, roles, intentions, auth methods, binding rules and DNS names from a backup
-    /// into the running datacenter. Tokens, certificates, roots and servers do not change. Requires a management token
+    /// Undo a bad change: restore policies, roles, intentions, auth methods, binding rules, DNS names and prepared
+    /// queries from a backup into the running datacenter. Tokens, certificates, roots and servers do not change.
+    /// Requires a management token
     Restore {
         /// Backup of this datacenter, or - for standard input
         file: PathBuf,
@@ -176,8 +177,10 @@ async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Outpu
         (_, false) => format!("Restored {backup}: {created} created, {updated} updated, {deleted} deleted."),
     })?;
     if secondary {
-        output
-            .note("a secondary datacenter restores only its auth methods and binding rules; the primary has the rest");
+        output.note(
+            "a secondary datacenter restores only its auth methods, binding rules and prepared queries; the primary \
+             has the rest",
+        );
     }
     Ok(())
 }

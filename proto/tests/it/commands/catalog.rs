@@ -6,15 +6,17 @@ use carrack_authority::{
     Command, Outcome, Rejection, WatchKey,
     catalog::{
         CatalogNode, Check, CheckKind, CheckStatus, Definition, Instance, InstanceChange, InstanceKind, NodeChange,
-        NodeEvent, NodeResult, NodeUpdate, ProxyTarget, StoredInstance,
+        NodeEvent, NodeResult, NodeUpdate, PreparedQuery, ProxyTarget, QueryId, QueryTarget, StoredInstance,
     },
     id::{Digest, Revision},
     levels::CATALOG,
+    restore::{RestoreChange, RestoreChunk},
     spiffe::Name,
     state::StateRecord,
     time::Timestamp,
 };
 use carrack_proto::stored::{Kind, Schema, encode};
+use uuid::Uuid;
 
 use super::{golden::check_levels, name};
 
@@ -49,6 +51,12 @@ fn changes() -> Vec<InstanceChange> {
     changes
 }
 
+fn query() -> PreparedQuery {
+    let id = QueryId(Uuid::from_u128(16));
+    let target = QueryTarget { service: service(), only_passing: true, connect: false, failover: vec![name("dc2")] };
+    PreparedQuery { id, name: Some(name("q")), target, created: Revision(17), modified: Revision(18) }
+}
+
 pub(crate) fn commands() -> Vec<Command> {
     let update = NodeUpdate {
         node: name("n"),
@@ -59,10 +67,16 @@ pub(crate) fn commands() -> Vec<Command> {
     };
     let events = [NodeEvent::Connected, NodeEvent::Disconnected, NodeEvent::Expired];
 
+    let PreparedQuery { id, target, .. } = query();
+    let changes = vec![RestoreChange::PutQuery(Arc::new(query())), RestoreChange::DeleteQuery(id)];
+
     vec![
         Command::UpdateInstances(vec![update]),
         Command::UpdateNodes(events.map(|event| NodeChange { node: name("n"), based_on: Revision(6), event }).into()),
         Command::RetireAgent { node: name("n"), expected: Revision(7) },
+        Command::PutQuery { id, name: Some(name("q")), target, based_on: Revision(19) },
+        Command::DeleteQuery { id, based_on: Revision(20) },
+        Command::StageRestore(Arc::new(RestoreChunk { restore: Uuid::from_u128(21), number: 22, changes })),
     ]
 }
 
@@ -77,10 +91,11 @@ pub(crate) fn records() -> Vec<StateRecord> {
     };
     let instance = instance(InstanceKind::Native);
     let stored = StoredInstance { node: name("n"), instance, created: Revision(12), modified: Revision(13) };
-    let watch_keys = [WatchKey::Catalog, WatchKey::for_service(&service()), WatchKey::ServicesGone];
+    let watch_keys = [WatchKey::Catalog, WatchKey::for_service(&service()), WatchKey::ServicesGone, WatchKey::Queries];
 
     let mut records = vec![StateRecord::CatalogNode(Arc::new(node)), StateRecord::Instance(Arc::new(stored))];
     records.extend(watch_keys.map(|key| StateRecord::Modified(key, Revision(14))));
+    records.push(StateRecord::Query(Arc::new(query())));
     records
 }
 

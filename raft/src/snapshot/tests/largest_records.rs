@@ -13,6 +13,7 @@ use carrack_authority::{
         rules::{Access, RULES_MAX, Resource, Rule, Scope},
         token::{ServiceIdentity, TOKEN_LINKS_MAX},
     },
+    catalog::{FAILOVER_DATACENTERS_MAX, PreparedQuery, QUERIES_MAX, QueryId, QueryTarget},
     crl::{Crl, CrlRecord, CrlStateRecord},
     exposure::{CrossSignature, IssuerSummary, RemovalDecision, RemovedDatacenter},
     federation::{
@@ -380,6 +381,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::RemovedBy(..)
         | StateRecord::BundleVersion(..)
         | StateRecord::CatalogNode(..)
+        | StateRecord::Query(..)
         | StateRecord::Flow(..) => 4 << 10,
         StateRecord::Instance(..) => 5 << 10,
     }
@@ -461,6 +463,19 @@ async fn largest_tokens_survive_a_snapshot() {
 #[tokio::test]
 async fn largest_auth_methods_survive_a_snapshot() {
     assert_survives_snapshot((0..RECORDS_PER_TABLE / 3).map(auth_method).collect()).await;
+}
+
+#[tokio::test]
+async fn largest_prepared_queries_survive_a_snapshot() {
+    let record = |number: u32| {
+        let id = QueryId(Uuid::from_u128(number.into()));
+        let name = Some(longest_name(number));
+        let failover = names(FAILOVER_DATACENTERS_MAX);
+        let target = QueryTarget { service: longest_name(0), only_passing: true, connect: true, failover };
+        StateRecord::Query(Arc::new(PreparedQuery { id, name, target, created: Revision(1), modified: Revision(1) }))
+    };
+
+    assert_survives_snapshot((0..).take(QUERIES_MAX).map(record).collect()).await;
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ pub fn of_lost_primary(secondary: &State) -> Vec<String> {
         LAST_ROTATION,
         WRITTEN_FORMS,
         "the old primary's auth methods, binding rules, local tokens, ACME credentials, agents and issuance log",
+        "the old primary's service instances and prepared queries",
     ];
 
     if !secondary.cluster().supports(ROTATION_SETTINGS) {

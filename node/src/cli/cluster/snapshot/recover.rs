@@ -305,9 +305,10 @@ fn losses(backup: &UnlockedBackup) -> Vec<String> {
     };
 
     let records = match state.cluster().primary() {
-        Some(_) => "Changes to local tokens, auth methods and binding rules are lost.",
+        Some(_) => "Changes to local tokens, auth methods, binding rules and prepared queries are lost.",
         None => {
-            "New tokens are lost, and so are changes to policies, roles, intentions, auth methods and local tokens."
+            "New tokens are lost, and so are changes to policies, roles, intentions, auth methods, prepared queries \
+             and local tokens."
         }
     };
 
