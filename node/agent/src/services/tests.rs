@@ -1,5 +1,6 @@
 //! Tests registrations and checks on a simulated host, with paused time.
 
+mod golden;
 mod host;
 
 use carrack_authority::{
