@@ -119,6 +119,17 @@ impl Endpoints {
         self.lock().catalog_groups.values_mut().for_each(|instances| instances.restrict(networks.clone()));
     }
 
+    /// Skips the instances with a warning in a group that already watches the catalog.
+    pub(super) fn skip_warnings(&self, group: usize) {
+        self.lock().catalog_groups.entry(group).and_modify(CatalogGroup::skip_warnings);
+    }
+
+    /// Waits until the agent has sent or refused the list of every group that watches the catalog.
+    pub(super) async fn wait_for_lists(&self) {
+        // Cannot fail, because `self` holds the sender.
+        let _ = self.resolved.subscribe().wait_for(|()| !self.lock().awaits_first_list()).await;
+    }
+
     fn add_catalog_group(&self, group: usize, service: Name, seed: ShuffleSeed) {
         self.lock().catalog_groups.insert(group, CatalogGroup::new(service, seed));
     }

@@ -41,12 +41,12 @@ use tokio::{sync::watch, task::JoinSet, time::sleep};
 use self::{
     accept::ConnectionTracker,
     agent::{AgentClient, ProxyIdentity, SharedAgent},
-    discovery::{Registrar, Subscriptions},
+    discovery::Registrar,
     health::{Health, Phase},
     inbound::Inbound,
     metrics::ProxyMetrics,
     registration::SidecarRegistration,
-    upstream::Outbound,
+    upstream::{Outbound, QueryRouter, RouteBuilder, RouteSource},
 };
 pub use self::{
     agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
@@ -233,18 +233,17 @@ impl Proxy {
     }
 
     async fn start_upstreams(&mut self, identity: &ProxyIdentity) -> Result<(), ProxyError> {
-        let mut subscriptions = Subscriptions::new(self.agent.socket().clone());
+        let builder = Arc::new(RouteBuilder::new(self.agent.clone(), identity.clone(), self.network.clone()));
 
         for upstream in &self.options.upstreams {
-            let outbound =
-                Outbound::new(self.agent.clone(), upstream, identity, self.network.clone(), self.metrics.clone())?;
-
-            for (index, group) in upstream.groups.iter().enumerate() {
-                if let Some(service) = upstream.catalog_service(group, &identity.datacenter) {
-                    let subscription = subscriptions.subscribe(&service);
-                    self.tasks.spawn(outbound.endpoints().watch_catalog(index, subscription, identity.fingerprint));
-                }
-            }
+            let routes = if let UpstreamTarget::Query(query) = &upstream.target {
+                let router = Arc::new(QueryRouter::new(query.clone(), upstream.listen, builder.clone()));
+                self.tasks.spawn(router.clone().run());
+                RouteSource::Query(router)
+            } else {
+                RouteSource::Fixed(builder.build(upstream)?)
+            };
+            let outbound = Outbound::new(self.agent.clone(), &upstream.target, routes, self.metrics.clone());
 
             let listener = listen(&*self.network, upstream.listen).await?;
             self.tasks.spawn(outbound.run(listener, self.connections.clone()));

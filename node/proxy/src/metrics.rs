@@ -21,7 +21,9 @@ use prometheus_client::{
 /// Maximum number of distinct peer labels. A service has fewer real clients, but any holder of a leaf in the trust
 /// domain can connect.
 const PEERS_MAX: usize = 1000;
-/// The label for all peers beyond that limit.
+/// Maximum number of distinct datacenter labels. A prepared query can name new datacenters while the proxy runs.
+const DATACENTER_LABELS_MAX: usize = 256;
+/// The label for all values beyond those limits.
 const OVERFLOW_LABEL: &str = "other";
 
 /// The direction of a connection.
@@ -74,7 +76,20 @@ pub(super) struct ProxyMetrics {
     connections: Family<OutcomeLabels, Counter>,
     open: Family<PeerLabels, Gauge>,
     bytes: Family<PeerLabels, Counter>,
-    peers: Mutex<BTreeSet<String>>,
+    peers: LabelValues<PEERS_MAX>,
+    datacenter_names: LabelValues<DATACENTER_LABELS_MAX>,
+}
+
+/// The first `MAX` distinct values of a label.
+#[derive(Default)]
+struct LabelValues<const MAX: usize>(Mutex<BTreeSet<String>>);
+
+impl<const MAX: usize> LabelValues<MAX> {
+    fn label_for(&self, value: &str) -> String {
+        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_known = values.contains(value) || (values.len() < MAX && values.insert(value.to_owned()));
+        if is_known { value } else { OVERFLOW_LABEL }.to_owned()
+    }
 }
 
 /// A guard that counts a connection as open until it is dropped.
@@ -95,10 +110,8 @@ impl Drop for OpenConnectionGuard {
 
 impl ProxyMetrics {
     fn peer_labels(&self, direction: Direction, peer: &str) -> PeerLabels {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_known = peers.contains(peer) || (peers.len() < PEERS_MAX && peers.insert(peer.to_owned()));
         let direction = if direction == Direction::In { "in" } else { "out" };
-        PeerLabels { direction, peer: if is_known { peer } else { OVERFLOW_LABEL }.to_owned() }
+        PeerLabels { direction, peer: self.peers.label_for(peer) }
     }
 
     /// Counts a connection by its outcome.
@@ -118,9 +131,8 @@ impl ProxyMetrics {
 
     /// Counts a connection to an upstream that names its datacenters.
     pub(super) fn count_datacenter(&self, peer: &str, datacenter: &Name) {
-        self.datacenters
-            .get_or_create(&DatacenterLabels { peer: peer.into(), datacenter: datacenter.to_string() })
-            .inc();
+        let datacenter = self.datacenter_names.label_for(datacenter.as_str());
+        self.datacenters.get_or_create(&DatacenterLabels { peer: peer.into(), datacenter }).inc();
     }
 
     /// Returns the counter for the bytes that are sent to and received from a peer.

@@ -1,9 +1,9 @@
 //! The `--upstream` argument, which `carrack proxy` and `carrack envoy bootstrap` share.
 
-use std::{fmt, net::SocketAddr, str::FromStr};
+use std::{fmt, iter, net::SocketAddr, str::FromStr};
 
 use carrack_authority::{
-    catalog::GATEWAY_SERVICE,
+    catalog::{FAILOVER_DATACENTERS_MAX, GATEWAY_SERVICE, QueryTarget},
     spiffe::{Name, SpiffeError, SpiffeUri, TrustDomain},
 };
 use carrack_base::{
@@ -15,11 +15,15 @@ use carrack_base::{
 pub const REMOTES_MAX: usize = 64;
 /// Maximum number of datacenters of one upstream.
 const DATACENTERS_MAX: usize = 8;
+const _: () = assert!(FAILOVER_DATACENTERS_MAX < DATACENTERS_MAX, "a prepared query must fit into one upstream");
+/// Marks the name of a prepared query. A service name cannot contain a colon.
+const QUERY_PREFIX: &str = "query:";
 /// The word that replaces a list of addresses. It has no port, so it is never a valid address.
 const CATALOG: &str = "catalog";
 const SYNTAX_HINT: &str = "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as \
     db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443, or with datacenters db=127.0.0.1:5433@dc1/10.0.0.7:8443@dc2/gateway:8443; \
-    for registered instances, write db=127.0.0.1:5433 or db=127.0.0.1:5433@dc1,dc2/catalog";
+    for registered instances, write db=127.0.0.1:5433 or db=127.0.0.1:5433@dc1,dc2/catalog; \
+    for a prepared query, write query:NAME=127.0.0.1:5433";
 
 /// An invalid `--upstream` argument. The message ends with the expected syntax.
 #[derive(Debug, thiserror::Error)]
@@ -49,6 +53,8 @@ pub enum UpstreamError {
     CatalogWithId,
     #[error("a list can have either `{CATALOG}` or addresses, but not both")]
     CatalogWithAddresses,
+    #[error("a prepared query selects its own datacenters and addresses, so remove `@` and the text after it")]
+    QueryWithRemotes,
     #[error("the datacenter {name} is listed twice")]
     DuplicateDatacenter { name: Name },
     #[error(transparent)]
@@ -74,15 +80,21 @@ pub enum UpstreamTarget {
     Service(Name),
     /// Exactly this SPIFFE ID, verified against the bundle of its own trust domain.
     Id(SpiffeUri),
+    /// The service of the prepared query with this name or ID. [`Upstream::from_query`] resolves it.
+    Query(Name),
 }
 
 impl FromStr for UpstreamTarget {
     type Err = UpstreamError;
 
     fn from_str(text: &str) -> Result<Self, UpstreamError> {
+        if let Some(query) = text.strip_prefix(QUERY_PREFIX) {
+            return Name::parse("query", query).map(Self::Query).map_err(UpstreamError::Name);
+        }
         if !text.contains("://") {
             return Name::parse_service("service", text).map(Self::Service).map_err(UpstreamError::Name);
         }
+
         let id = text.parse::<SpiffeUri>().map_err(UpstreamError::Name)?;
         if id.path().is_empty() {
             return Err(UpstreamError::IdWithoutPath { id });
@@ -96,6 +108,7 @@ impl fmt::Display for UpstreamTarget {
         match self {
             Self::Service(name) => name.fmt(f),
             Self::Id(id) => id.fmt(f),
+            Self::Query(name) => write!(f, "{QUERY_PREFIX}{name}"),
         }
     }
 }
@@ -107,7 +120,7 @@ pub struct Upstream {
     pub target: UpstreamTarget,
     /// The address that local programs connect to.
     pub listen: SocketAddr,
-    /// One group without a datacenter, or one for each datacenter in the order of failover.
+    /// One group without a datacenter, or one for each datacenter in the order of failover. A prepared query has none.
     pub groups: Vec<RemoteGroup>,
 }
 
@@ -149,11 +162,25 @@ impl Remotes {
 )]
 pub struct SniRequired {
     service: Name,
-    datacenter: Name,
-    reason: InvalidSniName,
+    pub(crate) datacenter: Name,
+    pub(crate) reason: InvalidSniName,
 }
 
 impl Upstream {
+    /// Returns the equivalent of `SERVICE=LISTEN@LOCAL,FAILOVER.../catalog`, with each datacenter once. The caller must
+    /// apply [`QueryTarget::only_passing`].
+    pub fn from_query(query: &QueryTarget, listen: SocketAddr, local_datacenter: &Name) -> Self {
+        let mut groups = Vec::new();
+        for datacenter in iter::once(local_datacenter).chain(&query.failover) {
+            let group = RemoteGroup { datacenter: Some(datacenter.clone()), remotes: Remotes::Catalog, sni: None };
+            if !groups.contains(&group) {
+                groups.push(group);
+            }
+        }
+
+        Self { target: UpstreamTarget::Service(query.service.clone()), listen, groups }
+    }
+
     pub fn uses_catalog(&self) -> bool {
         self.groups.iter().any(|group| group.remotes == Remotes::Catalog)
     }
@@ -197,8 +224,13 @@ impl Upstream {
         let (target, addresses) = text.split_once('=').ok_or(UpstreamError::Incomplete)?;
         let (listen, lists) = addresses.split_once('@').unwrap_or((addresses, CATALOG));
         let listen = listen.parse().map_err(|_| UpstreamError::InvalidListenAddress { listen: listen.into() })?;
-        let groups = lists.split('@').map(RemoteGroup::parse).collect::<Result<Vec<_>, _>>()?.concat();
         let target = target.parse()?;
+
+        let groups = match target {
+            UpstreamTarget::Query(_) if addresses.contains('@') => return Err(UpstreamError::QueryWithRemotes),
+            UpstreamTarget::Query(_) => Vec::new(),
+            _ => lists.split('@').map(RemoteGroup::parse).collect::<Result<Vec<_>, _>>()?.concat(),
+        };
 
         if groups.len() > DATACENTERS_MAX {
             return Err(UpstreamError::TooManyDatacenters);
@@ -351,9 +383,25 @@ mod tests {
     }
 
     #[test]
+    fn a_query_resolves_to_the_local_datacenter_and_then_each_other_one_once() {
+        let name = |text| Name::parse("name", text).unwrap();
+        let upstream: Upstream = "query:nearest=127.0.0.1:1".parse().unwrap();
+        assert_eq!(upstream.target, UpstreamTarget::Query(name("nearest")));
+        assert_eq!(upstream.to_string(), "query:nearest=127.0.0.1:1");
+
+        let failover = ["dc3", "dc1", "dc2", "dc3"].map(name).into();
+        let query = QueryTarget { service: name("db"), only_passing: false, connect: false, failover };
+        let resolved = Upstream::from_query(&query, upstream.listen, &name("dc1"));
+        assert_eq!(resolved, "db=127.0.0.1:1@dc1,dc3,dc2/catalog".parse().unwrap());
+    }
+
+    #[test]
     fn an_invalid_upstream_is_rejected_with_the_syntax() {
         for bad in [
             "db",
+            "query:=127.0.0.1:1",
+            "query:team-a/db=127.0.0.1:1",
+            "query:db=127.0.0.1:1@dc2/catalog",
             "db=5433@10.0.0.7:8443",
             "db=127.0.0.1:5433@",
             "db=127.0.0.1:1@catalog,a:1",

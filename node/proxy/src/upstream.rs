@@ -2,72 +2,64 @@
 //! upstream over mTLS. It verifies the upstream's certificate before it sends any data, and resets the connection when
 //! that certificate is no longer valid.
 
-use std::sync::Arc;
+mod query;
+mod route;
 
-use carrack_authority::spiffe::{Name, SpiffeId};
+use std::{io, sync::Arc};
+
+use carrack_authority::spiffe::SpiffeId;
 use carrack_base::{
     log,
-    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
-    tls::mesh::{ExpectedPeer, MeshDialer},
+    network::relay::{BoxedRelayStream, RelayListener},
+    tls::mesh::ExpectedPeer,
 };
-use futures::TryFutureExt;
 use tokio::sync::Semaphore;
 
+use self::route::{Route, UpstreamConnection};
+pub(super) use self::{query::QueryRouter, route::RouteBuilder};
 use crate::{
-    CONNECTIONS_MAX, RemoteGroup, Remotes, SniRequired, Upstream, UpstreamTarget,
+    CONNECTIONS_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget,
     accept::{ConnectionTracker, serve_connections},
     agent::{ProxyIdentity, SharedAgent},
-    endpoints::{Endpoints, Selection},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
     relay::Relay,
 };
 
+/// Supplies the route for each new connection to an upstream.
+pub(super) enum RouteSource {
+    Fixed(Arc<Route>),
+    Query(Arc<QueryRouter>),
+}
+
+impl RouteSource {
+    /// The connection does not hold its route, so it neither depends on a replaced route nor keeps its subscriptions.
+    async fn connect(&self) -> io::Result<UpstreamConnection> {
+        let route = match self {
+            Self::Fixed(route) => route.clone(),
+            Self::Query(router) => router.route().await.map_err(io::Error::other)?,
+        };
+        route.connect().await
+    }
+}
+
 /// The listener of one upstream.
 pub(super) struct Outbound {
     agent: SharedAgent,
-    /// The upstream's name in logs and metrics: a service name in the local trust domain, or a full SPIFFE ID.
+    /// The upstream's name in logs and metrics: a service in the local trust domain, a SPIFFE ID, or `query:NAME`.
     name: String,
-    /// The dialer and the datacenter of each group of addresses.
-    dialers: Vec<(MeshDialer, Option<Name>)>,
-    endpoints: Arc<Endpoints>,
+    routes: RouteSource,
     metrics: Arc<ProxyMetrics>,
 }
 
 impl Outbound {
     pub(super) fn new(
         agent: SharedAgent,
-        upstream: &Upstream,
-        identity: &ProxyIdentity,
-        network: Arc<dyn RelayNetwork>,
+        target: &UpstreamTarget,
+        routes: RouteSource,
         metrics: Arc<ProxyMetrics>,
-    ) -> Result<Arc<Self>, SniRequired> {
-        let mut dialers = Vec::new();
-        let mut groups = Vec::new();
-        let mut selection = Selection::RoundRobin;
-
-        for group in &upstream.groups {
-            let expected = expected_peer(upstream, group, identity);
-            let sni = if group.is_local_catalog(&identity.datacenter) {
-                group.sni.clone()
-            } else {
-                upstream.sni(group, &identity.trust_domain)?
-            };
-            if sni.is_some() {
-                selection = Selection::Distant;
-            }
-
-            dialers.push((agent.mesh().dialer(expected, sni), group.datacenter.clone()));
-            groups.push((group.datacenter.as_ref().map_or("", Name::as_str), group.remotes.listed()));
-        }
-
-        let name = upstream.target.to_string();
-        let endpoints = Endpoints::new(network, &groups, selection);
-        Ok(Arc::new(Self { agent, name, dialers, endpoints, metrics }))
-    }
-
-    pub(super) fn endpoints(&self) -> &Arc<Endpoints> {
-        &self.endpoints
+    ) -> Arc<Self> {
+        Arc::new(Self { agent, name: target.to_string(), routes, metrics })
     }
 
     /// Serves local programs until the future is dropped.
@@ -83,11 +75,7 @@ impl Outbound {
         let name = self.name.as_str();
         let metrics = &self.metrics;
 
-        let handshake = |stream, group: usize| {
-            let (dialer, datacenter) = &self.dialers[group];
-            dialer.connect(stream).map_ok(move |connection| (connection, datacenter))
-        };
-        let ((mut service, peer), datacenter) = match self.endpoints.connect(handshake).await {
+        let UpstreamConnection { stream: mut service, peer, datacenter } = match self.routes.connect().await {
             Ok(connected) => connected,
             Err(error) => {
                 metrics.count(Direction::Out, name, Outcome::Refused);
@@ -97,7 +85,7 @@ impl Outbound {
         };
 
         metrics.count(Direction::Out, name, Outcome::Allowed);
-        if let Some(datacenter) = datacenter {
+        if let Some(datacenter) = &datacenter {
             metrics.count_datacenter(name, datacenter);
         }
 
@@ -123,14 +111,15 @@ impl Outbound {
     }
 }
 
-/// Returns the identity that a group must present. It depends only on the arguments and on the proxy's own leaf, never
-/// on data from the catalog.
+/// Returns the identity that a group must present. It depends only on the arguments, their prepared query and the
+/// proxy's own leaf, never on a registration.
 fn expected_peer(upstream: &Upstream, group: &RemoteGroup, identity: &ProxyIdentity) -> ExpectedPeer {
     let in_datacenter = |datacenter, service| {
         ExpectedPeer::InDatacenter(SpiffeId::service(identity.trust_domain.clone(), datacenter, service))
     };
 
     match (upstream.target.clone(), group.datacenter.clone()) {
+        (UpstreamTarget::Query(_), _) => unreachable!("an unresolved query has no groups"),
         (UpstreamTarget::Id(id), _) => ExpectedPeer::Id(id),
         (UpstreamTarget::Service(service), Some(datacenter)) => in_datacenter(datacenter, service),
         (UpstreamTarget::Service(service), None) => match group.remotes {
@@ -142,6 +131,8 @@ fn expected_peer(upstream: &Upstream, group: &RemoteGroup, identity: &ProxyIdent
 
 #[cfg(test)]
 mod tests {
+    use carrack_authority::spiffe::Name;
+
     use super::*;
 
     #[test]

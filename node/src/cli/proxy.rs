@@ -120,6 +120,10 @@ fn announce_proxy(
         let target = match &upstream.target {
             UpstreamTarget::Service(name) => name_format.format(name.as_str()).to_string(),
             UpstreamTarget::Id(id) => id.to_string(),
+            UpstreamTarget::Query(name) => {
+                writeln!(output, "{} => the prepared query {name}", upstream.listen)?;
+                continue;
+            }
         };
         let groups = upstream.groups.iter().map(|group| {
             let datacenter = group.datacenter.as_ref().map(|name| format!("in {name} ")).unwrap_or_default();

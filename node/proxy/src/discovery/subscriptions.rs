@@ -22,14 +22,14 @@ use tokio::{
 };
 use tonic::{Status, transport::Channel};
 
-use super::DiscoveryError;
+use super::{DiscoveryError, QueryWatcher};
 use crate::agent::AgentSocket;
 
 /// Maximum number of subscriptions on one connection. The agent allows 256 streams, including those that are closing.
 pub(super) const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 128;
 
 /// A connection to the agent that opens on first use. The channel reconnects by itself after that.
-type Connection = OnceCell<Channel>;
+pub(super) type Connection = OnceCell<Channel>;
 
 /// The current state of a subscription.
 #[derive(Clone, Debug, Default)]
@@ -106,6 +106,11 @@ impl Subscriptions {
         self.by_service.retain(|_, subscription| subscription.strong_count() > 0);
         self.by_service.insert(service.clone(), Arc::downgrade(&subscription));
         subscription
+    }
+
+    /// Reserves a stream for a prepared query.
+    pub(crate) fn query_watcher(&mut self, query: Name) -> QueryWatcher {
+        QueryWatcher::new(self.socket.clone(), self.connection_with_free_stream(), query)
     }
 
     fn connection_with_free_stream(&mut self) -> Arc<Connection> {

@@ -17,7 +17,7 @@ use carrack_base::{
 use carrack_ports::BoxedStream;
 use carrack_proto::{
     catalog::{
-        Endpoints, Registration, RegistrationState, WatchEndpointsRequest,
+        Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest, WatchQueryRequest,
         discovery_server::{Discovery, DiscoveryServer},
     },
     convert::catalog::endpoints_to_wire,
@@ -46,6 +46,7 @@ type RegisterCall = (Streaming<Registration>, Responder<RegistrationState>);
 #[derive(Clone, Default)]
 pub(crate) struct MockAgent {
     pub(crate) watches: Arc<Mutex<Vec<Responder<Endpoints>>>>,
+    pub(crate) queries: Arc<Mutex<Vec<Responder<QueryState>>>>,
     registrations: Arc<Mutex<Vec<RegisterCall>>>,
     connections: Arc<Mutex<JoinSet<bool>>>,
 }
@@ -55,7 +56,7 @@ impl MockAgent {
         AgentSocket { path: "/mock".into(), sockets: Arc::new(self.clone()) }
     }
 
-    fn restart(&self) {
+    pub(crate) fn restart(&self) {
         self.connections.lock().unwrap().abort_all();
     }
 }
@@ -81,6 +82,7 @@ impl LocalSockets for MockAgent {
 impl Discovery for MockAgent {
     type RegisterStream = mpsc::Receiver<Result<RegistrationState, Status>>;
     type WatchEndpointsStream = mpsc::Receiver<Result<Endpoints, Status>>;
+    type WatchQueryStream = mpsc::Receiver<Result<QueryState, Status>>;
 
     async fn register(
         &self,
@@ -88,6 +90,12 @@ impl Discovery for MockAgent {
     ) -> Result<Response<Self::RegisterStream>, Status> {
         let (responder, responses) = mpsc::channel(4);
         self.registrations.lock().unwrap().push((request.into_inner(), responder));
+        Ok(Response::new(responses))
+    }
+
+    async fn watch_query(&self, _: Request<WatchQueryRequest>) -> Result<Response<Self::WatchQueryStream>, Status> {
+        let (responder, responses) = mpsc::channel(4);
+        self.queries.lock().unwrap().push(responder);
         Ok(Response::new(responses))
     }
 

@@ -33,6 +33,8 @@ pub(super) enum NoAddress<'a> {
     Empty(&'a Name),
     #[error("every instance of {0} fails its health check; see `carrack service list {0}`")]
     AllCritical(&'a Name),
+    #[error("the prepared query sets OnlyPassing, and no instance of {0} is passing; see `carrack service list {0}`")]
+    NonePassing(&'a Name),
     #[error("no healthy instance of {0} is in the route's networks; compare them with `carrack service list {0}`")]
     OutsideNetworks(&'a Name),
 }
@@ -51,6 +53,7 @@ pub(super) struct CatalogGroup {
     list: EndpointList,
     /// `None` allows every address.
     networks: Option<Arc<Networks>>,
+    skips_warnings: bool,
     /// The endpoints of `list` that are allowed and not critical.
     usable: BTreeMap<SocketAddr, UsableInstance>,
 }
@@ -63,6 +66,7 @@ impl CatalogGroup {
             created_at: Instant::now(),
             list: EndpointList::default(),
             networks: None,
+            skips_warnings: false,
             usable: BTreeMap::new(),
         }
     }
@@ -81,7 +85,15 @@ impl CatalogGroup {
         self.update(self.list.clone());
     }
 
+    pub(super) fn skip_warnings(&mut self) {
+        self.skips_warnings = true;
+        self.update(self.list.clone());
+    }
+
     fn is_allowed(&self, endpoint: &Endpoint) -> bool {
+        if self.skips_warnings && endpoint.health == EndpointHealth::Warning {
+            return false;
+        }
         self.networks.as_ref().is_none_or(|networks| networks.contains(endpoint.address.ip()))
     }
 
@@ -124,6 +136,7 @@ impl CatalogGroup {
         }
 
         Err(match (&self.list.error, self.list.endpoints.as_deref()) {
+            (_, Some([_, ..])) if self.skips_warnings => NoAddress::NonePassing(&self.service),
             (_, Some(endpoints)) if endpoints.iter().any(is_healthy) => NoAddress::OutsideNetworks(&self.service),
             (Some(error), _) => NoAddress::Subscription(&self.service, error),
             (None, None) => NoAddress::NoList(&self.service),

@@ -35,7 +35,8 @@ pub struct MeshArgs {
     /// Upstream service, by name or full SPIFFE ID. The local application connects to LISTEN, and the proxy balances
     /// across REMOTE, which is HOST:PORT, a comma-separated list, or `catalog` (the default) for registered instances.
     /// `@DC/REMOTE` accepts only that datacenter and sends SNI for gateways, several of them fail over in order, and
-    /// `,sni=NAME` sets the SNI; can be repeated
+    /// `,sni=NAME` sets the SNI. `query:NAME=LISTEN` takes the service and its datacenters from a prepared query; can
+    /// be repeated
     #[arg(long = "upstream", value_name = "SERVICE=LISTEN[@REMOTE]")]
     pub upstreams: Vec<UpstreamArg>,
     /// Path of the agent's Unix socket (its listen.socket setting); default: SPIFFE_ENDPOINT_SOCKET, or else
@@ -47,7 +48,7 @@ pub struct MeshArgs {
 /// An upstream as the user typed it, before its service is resolved to a namespace.
 #[derive(Clone, Debug)]
 pub struct UpstreamArg {
-    /// The upstream's service name as the user typed it, or `None` if the user gave a full SPIFFE ID.
+    /// The upstream's service name as the user typed it, or `None` for a SPIFFE ID or a prepared query.
     service: Option<ServiceArg>,
     upstream: Upstream,
 }
@@ -69,7 +70,7 @@ impl FromStr for UpstreamArg {
         let typed = text.split_once('=').map_or(text, |(service, _)| service);
         let service = match upstream.target {
             UpstreamTarget::Service(_) => Some(typed.parse::<ServiceArg>()?),
-            UpstreamTarget::Id(_) => None,
+            UpstreamTarget::Id(_) | UpstreamTarget::Query(_) => None,
         };
         Ok(Self { service, upstream })
     }

@@ -1,0 +1,115 @@
+//! A route pairs the addresses of an upstream with the identities that they must present. One connection uses one
+//! route, so it never combines the addresses of one service with the identity of another.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use carrack_authority::spiffe::Name;
+use carrack_base::{
+    network::relay::{BoxedRelayStream, RelayNetwork},
+    tls::{
+        mesh::{MeshDialer, MeshPeer},
+        server_name::SniName,
+    },
+};
+use futures::TryFutureExt;
+use tokio::task::JoinSet;
+
+use super::expected_peer;
+use crate::{
+    RemoteGroup, SniRequired, Upstream,
+    agent::{ProxyIdentity, SharedAgent},
+    discovery::Subscriptions,
+    endpoints::{Endpoints, Selection},
+};
+
+/// An mTLS connection to a verified upstream.
+pub(super) struct UpstreamConnection {
+    pub(super) stream: BoxedRelayStream,
+    pub(super) peer: MeshPeer,
+    pub(super) datacenter: Option<Name>,
+}
+
+pub(crate) struct Route {
+    /// The dialer and the datacenter of each group of addresses.
+    dialers: Vec<(MeshDialer, Option<Name>)>,
+    pub(super) endpoints: Arc<Endpoints>,
+    /// Dropping these tasks releases the route's subscriptions.
+    _catalog_updates: JoinSet<()>,
+}
+
+impl Route {
+    pub(super) async fn connect(&self) -> io::Result<UpstreamConnection> {
+        let handshake = |stream, group: usize| {
+            let (dialer, datacenter) = &self.dialers[group];
+            let datacenter = datacenter.clone();
+            dialer.connect(stream).map_ok(|(stream, peer)| UpstreamConnection { stream, peer, datacenter })
+        };
+        self.endpoints.connect(handshake).await
+    }
+}
+
+/// Builds the routes of one proxy. They share their subscriptions.
+pub(crate) struct RouteBuilder {
+    agent: SharedAgent,
+    identity: ProxyIdentity,
+    network: Arc<dyn RelayNetwork>,
+    subscriptions: Mutex<Subscriptions>,
+}
+
+impl RouteBuilder {
+    pub(crate) fn new(agent: SharedAgent, identity: ProxyIdentity, network: Arc<dyn RelayNetwork>) -> Self {
+        let subscriptions = Mutex::new(Subscriptions::new(agent.socket().clone()));
+        Self { agent, identity, network, subscriptions }
+    }
+
+    pub(crate) fn build(&self, upstream: &Upstream) -> Result<Arc<Route>, SniRequired> {
+        let mut dialers = Vec::new();
+        let mut groups = Vec::new();
+        let mut selection = Selection::RoundRobin;
+
+        for group in &upstream.groups {
+            let expected = expected_peer(upstream, group, &self.identity);
+            let sni = self.sni(upstream, group)?;
+            if sni.is_some() {
+                selection = Selection::Distant;
+            }
+
+            dialers.push((self.agent.mesh().dialer(expected, sni), group.datacenter.clone()));
+            groups.push((group.datacenter.as_ref().map_or("", Name::as_str), group.remotes.listed()));
+        }
+
+        let endpoints = Endpoints::new(self.network.clone(), &groups, selection);
+        let catalog_updates = self.watch_catalog(upstream, &endpoints);
+        Ok(Arc::new(Route { dialers, endpoints, _catalog_updates: catalog_updates }))
+    }
+
+    pub(super) fn local_datacenter(&self) -> &Name {
+        &self.identity.datacenter
+    }
+
+    pub(super) fn subscriptions(&self) -> MutexGuard<'_, Subscriptions> {
+        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn sni(&self, upstream: &Upstream, group: &RemoteGroup) -> Result<Option<SniName>, SniRequired> {
+        if group.is_local_catalog(self.local_datacenter()) {
+            Ok(group.sni.clone())
+        } else {
+            upstream.sni(group, &self.identity.trust_domain)
+        }
+    }
+
+    fn watch_catalog(&self, upstream: &Upstream, endpoints: &Arc<Endpoints>) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        for (index, group) in upstream.groups.iter().enumerate() {
+            if let Some(service) = upstream.catalog_service(group, self.local_datacenter()) {
+                let subscription = self.subscriptions().subscribe(&service);
+                tasks.spawn(endpoints.watch_catalog(index, subscription, self.identity.fingerprint));
+            }
+        }
+        tasks
+    }
+}
