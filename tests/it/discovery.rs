@@ -7,3 +7,5 @@ mod identities;
 mod instances;
 mod outages;
 mod permissions;
+mod queries;
+mod query_routes;
