@@ -15,6 +15,7 @@ pub(crate) mod login;
 pub(crate) mod namespaces;
 pub mod openapi;
 pub(crate) mod operator;
+mod query;
 pub mod request;
 pub mod response;
 pub mod routes;

@@ -2,12 +2,13 @@
 
 mod check;
 mod entries;
+mod query;
 mod service;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::{check::*, entries::*, service::*};
+pub use self::{check::*, entries::*, query::*, service::*};
 
 /// A registered service, with the number of its instances in each state of health.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]

@@ -40,6 +40,7 @@ use super::{
         activity, agents, audit, backup, clock, federation, health, members, one_time_tokens, raft, status, takeover,
         ui_sign_in, upgrade,
     },
+    query,
     request::{
         authorization::RoutePermission::{
             AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
@@ -325,6 +326,25 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&LIST_SERVICE_CHECKS, AnyToken, catalog::health::list_service_checks).reads_catalog(fields::CHECK),
         route(&LIST_NODE_CHECKS, AnyToken, catalog::health::list_node_checks).reads_catalog(fields::CHECK),
         route(&LIST_CHECKS_IN_STATE, AnyToken, catalog::health::list_checks_in_state).reads_catalog(fields::CHECK),
+        // Consul API: prepared queries. A write's namespace is only the default for the query's service.
+        route(&CREATE_QUERY, AnyToken, query::definitions::create)
+            .audited("query.create")
+            .scoped()
+            .needs(&["query:write"]),
+        route(&LIST_QUERIES, AnyToken, query::definitions::list).any_namespace(),
+        route(&READ_QUERY, AnyToken, query::definitions::read).any_namespace().needs(&["query:read"]),
+        route(&UPDATE_QUERY, AnyToken, query::definitions::update)
+            .audited("query.update")
+            .scoped()
+            .needs(&["query:write"]),
+        route(&DELETE_QUERY, AnyToken, query::definitions::delete)
+            .audited("query.delete")
+            .any_namespace()
+            .needs(&["query:write"]),
+        route(&EXECUTE_QUERY, AnyToken, query::execute::handle)
+            .reads_catalog(&[])
+            .any_namespace()
+            .needs(&["service:read"]),
         // Consul API: cluster status and membership.
         route(&READ_LEADER, Public, raft::leader).any_namespace(),
         route(&LIST_PEERS, Public, raft::peers).any_namespace(),

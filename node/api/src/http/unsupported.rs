@@ -15,7 +15,7 @@ pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
     ("/v1/txn", "transactions on the key/value store"),
     ("/v1/session", "sessions and locks"),
     ("/v1/event", "user events"),
-    ("/v1/query", "prepared queries"),
+    ("/v1/query/", "query templates or their explain route"),
     ("/v1/coordinate", "network coordinates"),
     ("/v1/discovery-chain", "discovery chains"),
     ("/v1/exported-services", "exported services"),

@@ -1,10 +1,12 @@
 //! The routes for the service catalog.
 
-use super::{BLOCKING, INDEX, WAIT, flag, text};
+use super::{BLOCKING, INDEX, WAIT, flag, number, text};
 use crate::{Parameter, catalog::*, endpoint::endpoints};
 
 const TAG: Parameter = text("tag", "Selects the instances with this tag. If it is repeated, they must have every tag.");
 const PASSING: Parameter = flag("passing", "Selects the instances whose checks all pass, including `serfHealth`.");
+const LIMIT: Parameter = number("limit", "The maximum number of instances. The default, 0, returns all of them.");
+const CONNECT: Parameter = flag("connect", "Selects the instances that accept mTLS for the query's service.");
 
 endpoints! {
     tag: "catalog";
@@ -38,4 +40,17 @@ endpoints! {
     LIST_NODE_CHECKS: GET "/v1/health/node/{name}" () -> Vec<HealthCheck>, BLOCKING;
     /// Lists the health checks in a state: `passing`, `warning`, `critical` or `any`.
     LIST_CHECKS_IN_STATE: GET "/v1/health/state/{state}" () -> Vec<HealthCheck>, BLOCKING;
+
+    /// Creates a prepared query in this datacenter.
+    CREATE_QUERY: POST "/v1/query" (QueryRequest) -> CreatedQuery;
+    /// Lists the prepared queries on which the token has `query:read`.
+    LIST_QUERIES: GET "/v1/query" () -> Vec<QueryEntry>, BLOCKING;
+    /// Returns a list that contains one prepared query.
+    READ_QUERY: GET "/v1/query/{id}" () -> Vec<QueryEntry>, BLOCKING;
+    /// Replaces a prepared query. The token needs `query:write` on the old and the new name.
+    UPDATE_QUERY: PUT "/v1/query/{id}" (QueryRequest) -> bool;
+    /// Deletes a prepared query.
+    DELETE_QUERY: DELETE "/v1/query/{id}" () -> bool;
+    /// Returns a prepared query's healthy instances, from the first datacenter that has any. `id` can also be the name.
+    EXECUTE_QUERY: GET "/v1/query/{id}/execute" () -> QueryResult, [LIMIT, CONNECT];
 }

@@ -2,6 +2,7 @@
 //! [`CatalogReader`].
 
 pub mod entries;
+pub mod queries;
 pub mod summary;
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -132,6 +132,10 @@ pub enum RequiredPermission<'a> {
     IntentionRead(&'a Party),
     /// `intention:write`
     IntentionWrite(&'a Party),
+    /// `query:read` on a prepared query's name. An unnamed query matches the rules for the empty name.
+    QueryRead(Option<&'a Name>),
+    /// Like [`Self::QueryRead`], with write access.
+    QueryWrite(Option<&'a Name>),
     /// `operator:read`
     OperatorRead,
     /// `operator:write`
@@ -208,6 +212,8 @@ impl<'a> RequiredPermission<'a> {
             Self::ServiceWrite(service) => ("service:write", Some(service.as_str())),
             Self::IntentionRead(destination) => ("intention:read", Some(destination.as_str())),
             Self::IntentionWrite(destination) => ("intention:write", Some(destination.as_str())),
+            Self::QueryRead(name) => ("query:read", Some(name.map_or("", Name::as_str))),
+            Self::QueryWrite(name) => ("query:write", Some(name.map_or("", Name::as_str))),
             Self::OperatorRead => ("operator:read", None),
             Self::OperatorWrite => ("operator:write", None),
             Self::AclReadAnyNamespace => ("acl:read", None),
@@ -228,6 +234,8 @@ impl<'a> RequiredPermission<'a> {
             Self::ServiceWrite(service) => authorizer.service_write(service),
             Self::IntentionRead(destination) => authorizer.intention_read(destination),
             Self::IntentionWrite(destination) => authorizer.intention_write(destination),
+            Self::QueryRead(name) => authorizer.query_read(name.map_or("", Name::as_str)),
+            Self::QueryWrite(name) => authorizer.query_write(name.map_or("", Name::as_str)),
             Self::OperatorRead => authorizer.operator_read(),
             Self::OperatorWrite => authorizer.operator_write(),
             Self::AclRead(namespace) => authorizer.acl_read(namespace),

@@ -114,6 +114,16 @@ pub(crate) fn authorize(
         Command::DeleteIntention { destination, .. } | Command::DeleteServiceIntentions { destination, .. } => {
             require(RequiredPermission::IntentionWrite(destination))?;
         }
+        Command::PutQuery { id, name, .. } => {
+            require(RequiredPermission::QueryWrite(name.as_ref()))?;
+            if let Some(stored) = state.catalog().query(id) {
+                require(RequiredPermission::QueryWrite(stored.name.as_ref()))?;
+            }
+        }
+        Command::DeleteQuery { id, .. } => match state.catalog().query(id) {
+            Some(stored) => require(RequiredPermission::QueryWrite(stored.name.as_ref()))?,
+            None => return Ok(Verdict::NothingToDelete),
+        },
         Command::PutAuthMethod { .. }
         | Command::DeleteAuthMethod { .. }
         | Command::PutBindingRule { .. }
