@@ -20,7 +20,10 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 pub use self::resources::{EndpointResource, OVERPROVISIONING_PERCENT};
-use self::subscription::{EndpointLists, Subscription};
+use self::{
+    resources::fail_warnings,
+    subscription::{EndpointLists, Subscription},
+};
 use super::{endpoint_watch::watch_endpoints, identities::Identities, peer_caller};
 use crate::rpcs::{RpcStream, rpcs};
 
@@ -87,7 +90,9 @@ impl EndpointDiscovery {
     /// Watches a resource's endpoints, and tries again after each failure.
     fn watch(&self, caller: Caller, resource: EndpointResource) -> EndpointLists {
         let Self { identities, log_limiter } = self.clone();
-        let service = resource.catalog_service(&identities.api_state.identity.datacenter);
+        let datacenter = &identities.api_state.identity.datacenter;
+        let service = resource.catalog_service(datacenter);
+        let omits_warnings = resource.only_passing && resource.is_local(datacenter);
 
         Box::pin(stream! {
             loop {
@@ -97,7 +102,7 @@ impl EndpointDiscovery {
                         log::warn!(%caller, %service, error = error.message(), suppressed, "cannot send a service's \
                             addresses to Envoy, which keeps any that it has");
                     }
-                    yield list;
+                    yield if omits_warnings { list.map(|endpoints| fail_warnings(&endpoints)) } else { list };
                 }
 
                 sleep(RETRY_INTERVAL).await;

@@ -2,6 +2,7 @@
 //! (SDS), authorization decisions (`ext_authz`) and the addresses of registered instances (EDS) from the agent.
 
 mod clusters;
+mod queries;
 mod upstreams;
 
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -13,7 +14,10 @@ use carrack_ports::error_chain::format_chain;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-use self::clusters::{Endpoints, circuit_breakers, keepalive_socket_options, retry_backoff, with_http2};
+use self::{
+    clusters::{Endpoints, circuit_breakers, keepalive_socket_options, retry_backoff, with_http2},
+    queries::ReadableQueries,
+};
 use super::mesh_args::MeshArgs;
 use crate::cli::{
     access::namespace::scope::{NamespaceSelection, ServiceArg},
@@ -99,11 +103,16 @@ impl EnvoyCommand {
         &self,
         selection: &NamespaceSelection,
         environment: &BTreeMap<String, String>,
-        connect: impl FnOnce() -> Result<Client, CliError>,
+        connect: impl Fn() -> Result<Client, CliError>,
         output: &mut Output<'_>,
     ) -> Result<(), CliError> {
         let Self::Bootstrap(arguments) = self;
-        let configuration = arguments.configuration(selection, environment, || read_trust_domain(connect))?;
+        let configuration = arguments.configuration(
+            selection,
+            environment,
+            || read_trust_domain(&connect),
+            || ReadableQueries::read(&connect),
+        )?;
 
         arguments.mesh.print_warnings(environment, output);
         arguments.mesh.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
@@ -198,6 +207,7 @@ impl BootstrapArgs {
         selection: &NamespaceSelection,
         environment: &BTreeMap<String, String>,
         read_trust_domain: impl FnOnce() -> Result<TrustDomain, CliError>,
+        read_queries: impl FnOnce() -> Result<ReadableQueries, CliError>,
     ) -> Result<Value, CliError> {
         if self.insecure_server_first && self.protocol != Protocol::Tcp {
             let message = "--insecure-server-first applies only to TCP";
@@ -206,7 +216,7 @@ impl BootstrapArgs {
 
         let service = &self.service.resolve_in(selection)?;
         let mesh = &self.mesh;
-        let upstreams = mesh.resolve_upstreams(selection)?;
+        let upstreams = queries::resolve_all(mesh.resolve_upstreams(selection)?, read_queries)?;
 
         let mut listeners = Vec::new();
         let mut clusters = vec![agent(&mesh.socket(environment)?.display().to_string())];
@@ -358,10 +368,19 @@ mod tests {
         arguments: BootstrapArgs,
     }
 
+    fn queries() -> ReadableQueries {
+        let failover = json!({ "Datacenters": ["dc2"] });
+        let service = json!({ "Service": "b", "Namespace": "n", "OnlyPassing": true, "Failover": failover });
+        let entries = serde_json::from_value(json!([{ "Name": "nearest", "Service": service }])).unwrap();
+        ReadableQueries { datacenter: "dc1".into(), entries }
+    }
+
     fn printed(arguments: &[&str]) -> Value {
         let line = CommandLine::parse_from([&["bootstrap", "web", "--socket", "/run/a.sock"], arguments].concat());
         let trust_domain = || Ok("agent.test".parse().unwrap());
-        line.arguments.configuration(&NamespaceSelection::Unnamed, &BTreeMap::new(), trust_domain).unwrap()
+        line.arguments
+            .configuration(&NamespaceSelection::Unnamed, &BTreeMap::new(), trust_domain, || Ok(queries()))
+            .unwrap()
     }
 
     fn names(configuration: &Value, kind: &str) -> Vec<String> {
@@ -423,6 +442,24 @@ mod tests {
             assert_eq!(cluster["load_assignment"].is_null(), resource.is_some());
             assert_eq!(cluster["transport_socket"], listed["static_resources"]["clusters"][index]["transport_socket"]);
         }
+    }
+
+    #[test]
+    fn a_query_becomes_the_catalog_upstream_of_its_service() {
+        let query = printed(&["--upstream=query:Nearest=127.0.0.1:1"]).to_string();
+        let catalog = printed(&["--upstream=n/b=127.0.0.1:1@dc1,dc2/catalog"]).to_string();
+
+        assert!(query.contains("n/b@dc1?passing"), "{query}");
+        assert_eq!(query.replace("?passing", ""), catalog);
+    }
+
+    #[test]
+    fn only_a_query_needs_a_server_and_an_unknown_one_is_an_error() {
+        let upstreams = |text: &str| vec![text.parse().unwrap()];
+        assert!(queries::resolve_all(upstreams("db=127.0.0.1:1"), || panic!("contacted a server")).is_ok());
+
+        let error = queries::resolve_all(upstreams("query:db=127.0.0.1:1"), || Ok(queries())).err().unwrap();
+        assert!(error.report().contains("query:read"), "{error}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The names of EDS resources, and their encoding as Envoy's `ClusterLoadAssignment`.
 
-use std::{fmt, net::SocketAddr, str::FromStr};
+use std::{fmt, net::SocketAddr, str::FromStr, sync::Arc};
 
 use carrack_authority::{
     catalog::{Endpoint, EndpointHealth, GATEWAY_SERVICE},
@@ -14,6 +14,8 @@ use carrack_proto::envoy_endpoints::{
 /// Envoy's default of 140, the loss of one of two gateways would send some connections to the next datacenter.
 pub const OVERPROVISIONING_PERCENT: u32 = 100_000;
 
+const ONLY_PASSING_SUFFIX: &str = "?passing";
+
 const CONFIRMED_PRIORITY: u32 = 0;
 const UNCONFIRMED_PRIORITY: u32 = 1;
 
@@ -24,12 +26,18 @@ pub struct EndpointResource {
     pub service: Name,
     /// `None` is the agent's datacenter.
     pub datacenter: Option<Name>,
+    /// Whether the name ends with `?passing`, which omits local instances with a warning.
+    pub only_passing: bool,
 }
 
 impl EndpointResource {
+    pub(super) fn is_local(&self, local_datacenter: &Name) -> bool {
+        self.datacenter.as_ref().is_none_or(|datacenter| datacenter == local_datacenter)
+    }
+
     /// Returns the service in the local catalog whose endpoints are this resource's addresses.
     pub(super) fn catalog_service(&self, local_datacenter: &Name) -> Name {
-        if self.datacenter.as_ref().is_none_or(|datacenter| datacenter == local_datacenter) {
+        if self.is_local(local_datacenter) {
             self.service.clone()
         } else {
             Name::parse("service", GATEWAY_SERVICE).expect("the gateways' service name is invalid")
@@ -41,19 +49,32 @@ impl FromStr for EndpointResource {
     type Err = SpiffeError;
 
     fn from_str(text: &str) -> Result<Self, SpiffeError> {
+        let only_passing = text.ends_with(ONLY_PASSING_SUFFIX);
+        let text = text.strip_suffix(ONLY_PASSING_SUFFIX).unwrap_or(text);
+
         let (service, datacenter) = match text.split_once('@') {
             Some((service, datacenter)) => (service, Some(Name::parse("datacenter", datacenter)?)),
             None => (text, None),
         };
-        Ok(Self { service: Name::parse_service("service", service)?, datacenter })
+        Ok(Self { service: Name::parse_service("service", service)?, datacenter, only_passing })
     }
 }
 
 impl fmt::Display for EndpointResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.service)?;
-        self.datacenter.iter().try_for_each(|datacenter| write!(f, "@{datacenter}"))
+        self.datacenter.iter().try_for_each(|datacenter| write!(f, "@{datacenter}"))?;
+        f.write_str(if self.only_passing { ONLY_PASSING_SUFFIX } else { "" })
     }
+}
+
+/// Marks the endpoints with a warning as critical. Removing them could empty the list, which looks like an outage.
+pub(super) fn fail_warnings(endpoints: &[Endpoint]) -> Arc<[Endpoint]> {
+    let mut endpoints = endpoints.to_vec();
+    for endpoint in endpoints.iter_mut().filter(|endpoint| endpoint.health == EndpointHealth::Warning) {
+        endpoint.health = EndpointHealth::Critical;
+    }
+    endpoints.into()
 }
 
 pub(super) fn load_assignment(name: &str, endpoints: &[Endpoint]) -> ClusterLoadAssignment {
@@ -91,7 +112,12 @@ mod tests {
     #[test]
     fn a_remote_datacenter_resolves_to_the_gateways() {
         let local = Name::parse("datacenter", "dc1").unwrap();
-        for (text, expected) in [("web", "web"), ("shop/web@dc1", "shop/web"), ("shop/web@dc2", GATEWAY_SERVICE)] {
+        for (text, expected) in [
+            ("web", "web"),
+            ("web@dc1?passing", "web"),
+            ("shop/web@dc1", "shop/web"),
+            ("shop/web@dc2", GATEWAY_SERVICE),
+        ] {
             let resource: EndpointResource = text.parse().unwrap();
             assert_eq!(resource.to_string(), text);
             assert_eq!(resource.catalog_service(&local).as_str(), expected);
@@ -113,5 +139,8 @@ mod tests {
         });
         assert_eq!(assignment.endpoints, expected);
         assert_eq!(assignment.policy.unwrap().overprovisioning_factor.unwrap().value, OVERPROVISIONING_PERCENT);
+
+        let only_passing = load_assignment("web?passing", &fail_warnings(&endpoints));
+        assert_eq!(only_passing.endpoints[0].lb_endpoints, [lb_endpoint(address(4))]);
     }
 }

@@ -12,22 +12,31 @@ use super::{
 };
 use crate::cli::{error::CliError, proxy::mesh_args::sni_error};
 
+/// An upstream whose target is a service or a SPIFFE ID, but not a prepared query.
+pub(super) struct ResolvedUpstream {
+    pub(super) upstream: Upstream,
+    /// Whether the upstream came from a query that omits instances with a warning.
+    pub(super) only_passing: bool,
+}
+
 /// Returns whether an upstream sends the default SNI, which contains the trust domain.
-pub(super) fn needs_trust_domain(upstream: &Upstream) -> bool {
-    upstream.groups.iter().any(|group| group.datacenter.is_some() && group.sni.is_none())
+pub(super) fn needs_trust_domain(resolved: &ResolvedUpstream) -> bool {
+    resolved.upstream.groups.iter().any(|group| group.datacenter.is_some() && group.sni.is_none())
 }
 
 /// Builds the listener and the clusters of one of the service's upstreams.
 pub(super) fn build(
     service: &Name,
-    upstream: &Upstream,
-    all_upstreams: &[Upstream],
+    resolved: &ResolvedUpstream,
+    all_upstreams: &[ResolvedUpstream],
     trust_domain: Option<&TrustDomain>,
 ) -> Result<(Value, Vec<Value>), CliError> {
+    let upstream = &resolved.upstream;
     let name = upstream_name(upstream, all_upstreams);
+
     let mut clusters = Vec::new();
     for group in &upstream.groups {
-        let mut cluster = group_cluster(&name, upstream, group);
+        let mut cluster = group_cluster(&name, resolved, group);
 
         let validation = upstream_validation(&upstream.target, group.datacenter.as_ref());
         let mut context = json!({ "common_tls_context": tls(service, &validation) });
@@ -50,7 +59,8 @@ pub(super) fn build(
 }
 
 /// Builds the cluster for one group of an upstream's addresses, without its TLS settings.
-fn group_cluster(upstream_name: &str, upstream: &Upstream, group: &RemoteGroup) -> Value {
+fn group_cluster(upstream_name: &str, resolved: &ResolvedUpstream, group: &RemoteGroup) -> Value {
+    let upstream = &resolved.upstream;
     let failover_datacenter = group.datacenter.as_ref().filter(|_| upstream.groups.len() > 1);
     let name = match failover_datacenter {
         Some(datacenter) => format!("{upstream_name}@{datacenter}"),
@@ -58,7 +68,11 @@ fn group_cluster(upstream_name: &str, upstream: &Upstream, group: &RemoteGroup) 
     };
 
     if let (UpstreamTarget::Service(service), Remotes::Catalog) = (&upstream.target, &group.remotes) {
-        let resource = EndpointResource { service: service.clone(), datacenter: group.datacenter.clone() };
+        let resource = EndpointResource {
+            service: service.clone(),
+            datacenter: group.datacenter.clone(),
+            only_passing: resolved.only_passing,
+        };
         return catalog_cluster(&name, &resource);
     }
 
@@ -83,16 +97,17 @@ fn connect_attempts(upstream: &Upstream) -> Option<usize> {
 
 /// Returns an upstream's name in Envoy's configuration and metrics. The name is based on the service, plus the listen
 /// address if several upstreams would otherwise share it.
-fn upstream_name(upstream: &Upstream, all_upstreams: &[Upstream]) -> String {
+fn upstream_name(upstream: &Upstream, all_upstreams: &[ResolvedUpstream]) -> String {
     let name = |upstream: &Upstream| match &upstream.target {
         UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
         UpstreamTarget::Id(id) => {
             format!("upstream_{}{}", id.trust_domain(), id.path()).replace('/', "_").replace('.', "-")
         }
+        UpstreamTarget::Query(_) => unreachable!("a resolved upstream is never a query"),
     };
 
     let base_name = name(upstream);
-    match all_upstreams.iter().filter(|other| name(other) == base_name).count() {
+    match all_upstreams.iter().filter(|other| name(&other.upstream) == base_name).count() {
         // Replace dots, which Envoy treats as separators in metric names.
         2.. => format!("{base_name}@{}", upstream.listen.to_string().replace('.', "-")),
         _ => base_name,
@@ -113,6 +128,7 @@ fn upstream_validation(target: &UpstreamTarget, datacenter: Option<&Name>) -> Va
             (json!({ "safe_regex": { "regex": regex } }), ROOTS.to_owned())
         }
         UpstreamTarget::Id(id) => (json!({ "exact": id.as_str() }), format!("spiffe://{}", id.trust_domain())),
+        UpstreamTarget::Query(_) => unreachable!("a resolved upstream is never a query"),
     };
 
     json!({
