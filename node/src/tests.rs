@@ -23,6 +23,7 @@ mod nesting;
 mod openapi;
 mod pattern_warnings;
 mod permissions;
+mod queries;
 mod revocation_reserve;
 mod security;
 mod selectors;

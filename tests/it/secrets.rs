@@ -11,6 +11,7 @@ use carrack_tests::{
     cluster::Cluster,
     command::Carrack,
     csr::{CsrKey, San, pem},
+    discovery::Datacenter,
     grpc::Signer,
     http::Http,
     needles::{Needles, add_keys, files},
@@ -86,6 +87,35 @@ fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
         let found = needles.found_in(&fs::read(server.log_file()).expect("failed to read the log file"));
         assert_eq!(found, Vec::<&str>::new(), "the log of {} contains secrets", server.name);
     }
+}
+
+/// An agent stores each registration with its token and the settings of its checks.
+#[test]
+fn the_secrets_of_a_registration_appear_in_no_response_or_log() {
+    let datacenter = Datacenter::form();
+    let host = datacenter.add_host("n1", &[]);
+    let client = host.agent.client().with_token(&datacenter.cluster.token);
+
+    let secret = "6f9619ff-8b86-4d01-b42d-00cf4fc964ff";
+    let mut needles = Needles::of_any_key();
+    needles.add_uuid("the registration's token", &datacenter.cluster.token);
+    needles.add_uuid("the secret in a check's URL", secret);
+    let assert_clean = |text: &str| assert_eq!(needles.found_in(text.as_bytes()), Vec::<&str>::new(), "{text}");
+
+    let check = json!({ "HTTP": format!("http://{}/livez?key={secret}", host.agent.http), "Interval": "1s" });
+    let service = json!({ "Name": "web", "Check": check });
+    let registered = client.send("PUT", "/v1/agent/service/register", Some(&service)).expect("no response");
+    assert_eq!(registered.status, 200, "{}", registered.body);
+    datacenter.wait_for_health("web", &["passing"]);
+
+    for path in ["agent/services", "agent/service/web", "agent/checks", "health/service/web", "catalog/service/web"] {
+        assert_clean(&client.read(&format!("/v1/{path}")).expect("the request failed").to_string());
+    }
+    for path in ["service/deregister", "service/maintenance", "check/deregister", "check/pass", "check/update"] {
+        let misplaced = format!("/v1/agent/{path}/{secret}?enable=true");
+        assert_clean(&client.send("PUT", &misplaced, None).expect("no response").body);
+    }
+    assert_clean(&host.agent.log());
 }
 
 fn read_audit_log(server: &Server) -> String {
@@ -178,6 +208,8 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
         format!("/v1/acl/policy/{secret}"),
         format!("/v1/carrack/members/{secret}"),
         format!("/v1/kv/{secret}"),
+        format!("/v1/query/{secret}"),
+        format!("/v1/query/{secret}/execute"),
         format!("/v1/connect/ca/roots?token={secret}"),
         format!("/v1/acl/tokens?token={secret}"),
         format!("/v1/acl/tokens?policy={secret}"),
@@ -189,7 +221,8 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
 
     // Failed and denied writes are in the audit log, with their path.
     let acl = ["acl/token", "acl/policy", "acl/role", "acl/auth-method", "acl/binding-rule"];
-    for path in acl.into_iter().chain(["carrack/members", "carrack/agents", "connect/intentions", "namespace"]) {
+    for path in acl.into_iter().chain(["carrack/members", "carrack/agents", "connect/intentions", "namespace", "query"])
+    {
         for client in [&client, &client.with_token(secret)] {
             client.send("DELETE", &format!("/v1/{path}/{secret}"), None).expect("the server did not respond");
         }
@@ -285,6 +318,7 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
     let management = client.with_token(&cluster.token);
     let mut response_count = 0;
     let id = create_intentions(&management);
+    let query_id = create_query(&management);
     let (role, rule) = create_role_and_rule(&management);
     let requested = management.send("PUT", "/v1/carrack/ca/root-request", None).expect("the server did not respond");
     assert_eq!(requested.status, 200, "{}", requested.body);
@@ -299,6 +333,7 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
         let path = path.replace("/confirmation/{name}", "/confirmation/halt").replace("{server}", "b");
         let path = path.replace("{accessor}", accessor).replace("{name}", "global-management");
         let path = path.replace("/intentions/{id}", &format!("/intentions/{id}"));
+        let path = path.replace("/query/{id}", &format!("/query/{query_id}"));
         let path = path.replace("/role/{id}", &format!("/role/{role}"));
         let path = path.replace("/binding-rule/{id}", &format!("/binding-rule/{rule}"));
         let path = path.replace("{id}", "00000000-0000-0000-0000-000000000001");
@@ -322,6 +357,14 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
     }
 
     assert!(response_count > 50, "expected more than 50 responses, got {response_count}");
+}
+
+/// Creates an unnamed prepared query, and returns its ID.
+fn create_query(management: &Http) -> String {
+    let query = json!({ "Service": { "Service": "web" } });
+    let response = management.send("POST", "/v1/query", Some(&query)).expect("the server did not respond");
+    assert_eq!(response.status, 200, "{}", response.body);
+    response.json()["ID"].as_str().expect("the response has no ID").to_owned()
 }
 
 /// Creates a role, an auth method and a binding rule, and returns the IDs of the role and the rule. The role and the

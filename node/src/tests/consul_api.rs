@@ -81,6 +81,7 @@ async fn a_missing_object_has_an_index_to_block_on() {
         "/v1/acl/role/name/missing",
         "/v1/acl/auth-method/missing",
         "/v1/namespace/missing",
+        "/v1/query/11111111-2222-3333-4444-555555555555",
     ] {
         let response = datacenter.get(path).managed().expect(404).await;
         assert_eq!(response.code(), "not_found", "{path}");

@@ -41,6 +41,7 @@ async fn every_route_handles_namespaces_as_the_route_table_declares() {
         "/v1/namespace/{name}",
         "/v1/namespace/{name}",
         "/v1/acl/logout",
+        "/v1/query/{id}",
         // A dry run, which changes nothing.
         "/v1/carrack/snapshot/plan",
         "/v1/carrack/ui/link",

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::datacenter::Datacenter;
 
 /// Rules that each grant one permission on `web` or this node, with all the permissions that they imply.
-const GRANTS: [(&str, &[&str]); 13] = [
+const GRANTS: [(&str, &[&str]); 15] = [
     (r#"service "web" { policy = "read" intentions = "deny" }"#, &["service:read"]),
     (r#"service "web" { policy = "write" intentions = "deny" }"#, &["service:read", "service:write"]),
     (r#"service "web" { policy = "deny" intentions = "read" }"#, &["intention:read"]),
@@ -22,6 +22,8 @@ const GRANTS: [(&str, &[&str]); 13] = [
     (r#"operator = "write""#, &["operator:read", "operator:write", "namespace:read", "namespace:write"]),
     (r#"namespace "web" { policy = "read" }"#, &["namespace:read"]),
     (r#"namespace "web" { policy = "write" }"#, &["namespace:read", "namespace:write"]),
+    (r#"query "web" { policy = "read" }"#, &["query:read"]),
+    (r#"query "web" { policy = "write" }"#, &["query:read", "query:write"]),
     (r#"audit = "read""#, &["audit:read"]),
     (r#"acl = "read""#, &["acl:read"]),
     (r#"acl = "write""#, &["acl:read", "acl:write"]),
@@ -56,6 +58,9 @@ fn request(route: &Route) -> Option<(String, String)> {
         ("PUT", "/v1/config") => (path, entry.to_string()),
         (_, "/v1/carrack/jwt-svid") => (path, json!({ "Service": "web", "Audience": ["a"] }).to_string()),
         ("PUT", "/v1/namespace") => (path, json!({ "Name": "web" }).to_string()),
+        ("POST", "/v1/query") => (path, json!({ "Name": "web", "Service": { "Service": "web" } }).to_string()),
+        // The permission depends on the stored query, so the module `queries` tests it.
+        (_, "/v1/query/{id}" | "/v1/query/{id}/execute") => return None,
         // The first route hides whether the intention exists. The second verifies the CSR before the permission.
         (_, "/v1/connect/intentions/{id}" | "/v1/carrack/sign") => return None,
         // An authorized caller gets a JSON syntax error.

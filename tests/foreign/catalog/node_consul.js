@@ -47,6 +47,20 @@ async function readCatalog() {
   assert.deepEqual(checks.map((check) => check.Type).sort(), ["http", "ttl"]);
 }
 
+async function executeQuery() {
+  // The package would move a token from `defaults` into the query's definition.
+  const author = new Consul({ host: "127.0.0.1", port, headers: { "x-consul-token": token } });
+  const { ID } = await author.query.create("web");
+  await author.query.update({ query: ID, name: "nearest", service: { service: "web", onlypassing: true } });
+  assert.equal((await client.query.get(ID)).Service.OnlyPassing, true);
+
+  const { Nodes } = await client.query.execute("nearest");
+  assert.ok(Nodes.some((entry) => entry.Service.ID === "web-2"));
+
+  await client.query.destroy(ID);
+  assert.deepEqual(await client.query.list(), []);
+}
+
 async function main() {
   let status = 200;
   const application = http.createServer((_, response) => response.writeHead(status, { connection: "close" }).end());
@@ -54,6 +68,7 @@ async function main() {
 
   await register(application.address().port);
   await readCatalog();
+  await executeQuery();
 
   status = 503;
   await client.agent.service.maintenance({ id: "web-2", enable: true });

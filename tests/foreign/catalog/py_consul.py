@@ -1,10 +1,12 @@
 """Registers services with an agent through py-consul, and reads them from the catalog."""
 
+import json
 import socket
 import sys
 import time
 
 import consul
+from consul.callback import CB
 from consul.exceptions import ACLPermissionDenied
 
 PORT, TOKEN = sys.argv[1:]
@@ -72,6 +74,19 @@ def change_health():
     assert "_service_maintenance:web-2" not in client.agent.checks()
 
 
+def execute_query():
+    # `query.create` sends no token header, and always requests a template.
+    definition = json.dumps({"name": "nearest", "service": {"service": "web"}})
+    query_id = client.http.post(CB.json(), "/v1/query", data=definition, headers=client.prepare_headers(TOKEN))["ID"]
+    assert client.query.list() == client.query.get(query_id)
+
+    [entry] = client.query.execute("nearest", limit=1)["Nodes"]
+    assert entry["Service"]["Service"] == "web", entry
+
+    assert client.query.delete(query_id)
+    assert client.query.execute("nearest") is None
+
+
 def check_permissions():
     # Consul returns an empty list for the read. carrack refuses it, because the anonymous token has no policy.
     for call, argument in [(anonymous.health.service, "web"), (anonymous.agent.service.deregister, "web-1")]:
@@ -93,6 +108,7 @@ def deregister():
 with socket.create_server(("127.0.0.1", 0)) as listener:
     register(listener.getsockname()[1])
     read_catalog()
+    execute_query()
     change_health()
     check_permissions()
     deregister()

@@ -9,6 +9,7 @@ use carrack_tests::{
     processes::ServerProcesses,
     wait,
 };
+use serde_json::json;
 
 use super::cli::ConsulCli;
 use crate::{consul_import::consul_program, isolation};
@@ -37,6 +38,17 @@ fn start_sidecar(consul: &ConsulCli<'_>, service: &str, port: u16, proxy_setting
     consul.spawn(&["connect", "proxy"], &["-sidecar-for", service])
 }
 
+/// Creates a prepared query for `web`, and returns the `upstreams` block that serves it on `port`.
+fn create_query_upstream(datacenter: &Datacenter, port: u16) -> String {
+    let client = datacenter.cluster.any().client().with_token(&datacenter.cluster.token);
+    let query = json!({ "Name": "nearest", "Service": { "Service": "web" } });
+    let created = client.send("POST", "/v1/query", Some(&query)).expect("the server did not respond");
+    assert_eq!(created.status, 200, "{}", created.body);
+
+    let destination = r#"destination_type = "prepared_query", destination_name = "nearest""#;
+    format!("upstreams {{ {destination}, local_bind_port = {port} }}")
+}
+
 #[track_caller]
 fn wait_to_reach(upstream: SocketAddr, expected: &str) {
     wait::until(&format!("Consul's proxy to reach {expected}"), || {
@@ -57,10 +69,14 @@ fn the_proxies_of_consul_and_carrack_find_each_other_by_name() {
         let [api, web] = ["api", "behind-consul"].map(Application::start);
 
         let upstream = free_address();
-        let settings = format!(r#"upstreams {{ destination_name = "web", local_bind_port = {} }}"#, upstream.port());
-        let _api_sidecar = start_sidecar(&api_cli, "api", api.address.port(), &settings);
+        let query_upstream = free_address();
+        let by_name = format!(r#"upstreams {{ destination_name = "web", local_bind_port = {} }}"#, upstream.port());
+        let by_query = create_query_upstream(&datacenter, query_upstream.port());
+
+        let _api_sidecar = start_sidecar(&api_cli, "api", api.address.port(), &format!("{by_name}\n{by_query}"));
         let _web_sidecar = start_sidecar(&web_cli, "web", web.address.port(), "");
         wait_to_reach(upstream, "behind-consul");
+        wait_to_reach(query_upstream, "behind-consul");
 
         let caller = host.start_caller("api", "web");
         caller.wait_to_reach(&["behind-consul"]);
@@ -75,6 +91,7 @@ fn the_proxies_of_consul_and_carrack_find_each_other_by_name() {
 
         // The sidecar still accepts connections, but it inherits the health of its service.
         caller.wait_to_reach(&["behind-carrack"]);
+        assert_eq!(read_name(query_upstream).as_deref(), Ok("behind-carrack"));
         assert_eq!(read_name(upstream).as_deref(), Ok("behind-carrack"));
     });
 }

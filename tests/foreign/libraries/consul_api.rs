@@ -41,7 +41,8 @@ const COMMON_SCENARIOS: &[&str] = &[
 const PRIMARY_SCENARIOS: &[&str] =
     &["config-entry-cas", "query-options", "snapshot", "namespaces", "ca-configuration", "watched-rotation"];
 /// The scenarios that register services with the agent `n1`.
-const CATALOG_SCENARIOS: &[&str] = &["sidecar", "ttl-updates", "blocking-health", "catalog-filters", "catalog-watches"];
+const CATALOG_SCENARIOS: &[&str] =
+    &["sidecar", "ttl-updates", "blocking-health", "catalog-filters", "catalog-watches", "prepared-queries"];
 
 fn build() -> PathBuf {
     build_go_command("hashicorp", "consul")

@@ -167,3 +167,27 @@ func catalogWatches() {
 	check.NoError(agent.FailTTL("service:mail", ""))
 	check.Eventually("no instance is passing", func() bool { return len(check.Receive(passing)) == 0 })
 }
+
+func preparedQueries() {
+	registration := withTTL("search")
+	registration.Check.Status = api.HealthWarning
+	check.NoError(agent.ServiceRegister(registration))
+	waitForInstances("search", "search")
+
+	queries := client.PreparedQuery()
+	id := result(queries.Create(&api.PreparedQueryDefinition{Name: "nearest", Service: api.ServiceQuery{Service: "search"}}, nil))
+	check.Equal(result(queries.Execute("nearest", nil)).Nodes[0].Service.ID, "search")
+
+	definition := result(queries.Get(id, nil))[0]
+	definition.Service.OnlyPassing = true
+	check.Must(queries.Update(definition, nil))
+	check.Equal(result(queries.List(nil)), []*api.PreparedQueryDefinition{definition})
+	check.Equal(len(result(queries.Execute(id, nil)).Nodes), 0)
+
+	tagged := &api.PreparedQueryDefinition{Service: api.ServiceQuery{Service: "search", Tags: []string{"v1"}}}
+	check.ErrorContains(failure(queries.Create(tagged, nil)), "Service.Tags")
+
+	// Terraform's provider detects a deleted query by this text.
+	check.Must(queries.Delete(id, nil))
+	check.ErrorContains(failure(queries.Get(id, nil)), "not found")
+}

@@ -43,6 +43,7 @@ func main() {
 		"blocking-health":    blockingHealthQueries,
 		"catalog-filters":    catalogFilters,
 		"catalog-watches":    catalogWatches,
+		"prepared-queries":   preparedQueries,
 	})
 }
 
