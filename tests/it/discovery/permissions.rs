@@ -17,6 +17,16 @@ fn listed_services(table: &str) -> Vec<&str> {
     table.lines().filter_map(|row| row.split_whitespace().next()).filter(|name| name.ends_with("web")).collect()
 }
 
+/// Runs `carrack service list` as a new administrator of `team-a`.
+fn list_as_team_administrator(datacenter: &Datacenter) -> CommandResult {
+    let rules = format!("acl = \"write\"\n{READ_WEB}");
+    let create_policy = ["--namespace", "team-a", "acl", "policy", "create", "--name", "admin", "--rules", &rules];
+    datacenter.cluster.carrack(&create_policy).expect_output();
+    let token = datacenter.run("--namespace team-a acl token create --policy admin --field SecretID");
+
+    datacenter.cluster.any().carrack(token.trim(), &["service", "list", "--namespace", "*"])
+}
+
 #[test]
 fn discovery_and_listing_respect_namespaces_and_policies() {
     let datacenter = Datacenter::form();
@@ -42,6 +52,7 @@ fn discovery_and_listing_respect_namespaces_and_policies() {
     assert_eq!(listed_services(&datacenter.run("service list --dc dc1")), ["web"]);
     assert_eq!(listed_services(&datacenter.run("service list --namespace team-a")), ["team-a/web"]);
     assert_eq!(listed_services(&datacenter.run("service list --namespace *")), ["team-a/web", "default/web"]);
+    assert_eq!(listed_services(&list_as_team_administrator(&datacenter).expect_output()), ["team-a/web"]);
 
     let both = list_with_rules(&datacenter, "both", &format!("{READ_WEB}\n{READ_NODES}"));
     assert_eq!(both.errors, "");

@@ -34,12 +34,19 @@ pub enum Lookup {
 pub struct CatalogReader<'a> {
     state: &'a State,
     authorizer: Authorizer,
+    /// Whether the caller administers a namespace other than `default`. Its policies cannot grant `node:read`, but it
+    /// can create a service identity, which reads every node.
+    is_namespace_administrator: bool,
     is_filtered: AtomicBool,
 }
 
 impl<'a> CatalogReader<'a> {
     pub fn new(state: &'a State, token: &Token) -> Self {
-        Self { state, authorizer: state.authorizer(token), is_filtered: AtomicBool::new(false) }
+        let authorizer = state.authorizer(token);
+        let namespace = state.access().namespace_of(token);
+        let is_namespace_administrator = !namespace.is_default() && authorizer.acl_write(&namespace);
+
+        Self { state, authorizer, is_namespace_administrator, is_filtered: AtomicBool::new(false) }
     }
 
     /// Returns the instances in one namespace, or in all of them.
@@ -99,7 +106,7 @@ impl<'a> CatalogReader<'a> {
 
     /// Returns whether the caller may read a node, and records the omission if not.
     fn admit_node(&self, name: &Name) -> bool {
-        let is_readable = self.authorizer.node_read(name);
+        let is_readable = self.is_namespace_administrator || self.authorizer.node_read(name);
         self.is_filtered.fetch_or(!is_readable, Ordering::Relaxed);
         is_readable
     }
