@@ -5,11 +5,11 @@
 
 pub mod authority_header;
 pub mod callers;
+mod catalog_watch;
 mod changes;
 mod connection;
 mod discovery;
 mod eds;
-mod endpoint_watch;
 mod ext_authz;
 mod identities;
 mod jwt_svids;

@@ -14,7 +14,7 @@ use futures::TryStreamExt;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    endpoint_watch::{watch_endpoints, watch_query},
+    catalog_watch::{watch_endpoints, watch_query},
     identities::Identities,
     peer_caller, registration,
 };

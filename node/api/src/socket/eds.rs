@@ -24,7 +24,7 @@ use self::{
     resources::fail_warnings,
     subscription::{EndpointLists, Subscription},
 };
-use super::{endpoint_watch::watch_endpoints, identities::Identities, peer_caller};
+use super::{catalog_watch::watch_endpoints, identities::Identities, peer_caller};
 use crate::rpcs::{RpcStream, rpcs};
 
 /// How long the agent waits for a stream's first request.

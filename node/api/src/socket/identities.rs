@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use super::{
     callers::{Callers, IdentityError},
-    endpoint_watch::WatchCounts,
+    catalog_watch::WatchCounts,
 };
 use crate::http::agent_api::AgentApiState;
 
