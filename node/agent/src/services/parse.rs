@@ -23,7 +23,7 @@ use self::{
 };
 use super::{
     ServiceError,
-    record::{CheckMethod, CheckRecord, InstanceRecord, Probe, Record},
+    record::{CheckMethod, CheckRecord, InstanceRecord, Probe, Record, UNASSIGNED_PORT},
     request::ServiceRequest,
 };
 
@@ -71,8 +71,17 @@ fn parse_sidecar(mut request: ServiceRequest, parent: &Definition) -> Result<Ins
     proxy.destination_service_id.get_or_insert_with(|| parent.id.to_string());
     proxy.local_service_address.get_or_insert_with(|| Ipv4Addr::LOCALHOST.to_string());
     if proxy.local_service_port == 0 {
-        proxy.local_service_port = parent.port.into();
+        proxy.local_service_port = parent.port;
     }
+
+    // An application on loopback can share its port number with a sidecar that has an address of its own.
+    let has_own_listener =
+        request.port == UNASSIGNED_PORT || request.port != parent.port || request.address != parent.address;
+    require(
+        has_own_listener,
+        "Connect.SidecarService.Port",
+        "the service has the same address and port; give the sidecar its own Port or Address",
+    )?;
 
     parse_instance(request, &parent.service.to_namespace(), Some(&parent.id))
 }
@@ -115,7 +124,7 @@ fn parse_instance(
         kind: parse_kind(&request, &proxy, namespace)?,
         service,
         address: request.address,
-        port: parse_port("Port", request.port)?,
+        port: request.port,
         tags: request.tags,
         meta: request.meta.into_iter().collect(),
     };
@@ -140,10 +149,6 @@ fn parse_kind(request: &ServiceRequest, proxy: &ServiceProxy, namespace: &Name) 
 
 fn parse_name(field: &'static str, text: &str) -> Result<Name, ServiceError> {
     Name::parse("name", text).map_err(|error| ServiceError::invalid(field, error))
-}
-
-fn parse_port(field: &'static str, port: u32) -> Result<u16, ServiceError> {
-    port.try_into().map_err(|_| ServiceError::invalid(field, "a port is at most 65535"))
 }
 
 fn require(condition: bool, field: &'static str, reason: &str) -> Result<(), ServiceError> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use carrack_client::value::{GoDuration, Ignored, Unsupported};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de::Error};
 use serde_json::Value;
 
 /// The body of `service/register`, and the value of `Connect.SidecarService`.
@@ -18,7 +18,8 @@ pub struct ServiceRequest {
     pub(super) name: Option<String>,
     pub namespace: Option<String>,
     pub(super) address: Option<String>,
-    pub(super) port: u32,
+    #[serde(deserialize_with = "deserialize_port")]
+    pub(super) port: u16,
     pub(super) tags: Vec<String>,
     pub(super) meta: BTreeMap<String, String>,
     pub(super) weights: WeightsRequest,
@@ -59,7 +60,8 @@ pub(super) struct ProxyRequest {
     #[serde(rename = "DestinationServiceID")]
     pub(super) destination_service_id: Option<String>,
     pub(super) local_service_address: Option<String>,
-    pub(super) local_service_port: u32,
+    #[serde(deserialize_with = "deserialize_port")]
+    pub(super) local_service_port: u16,
     pub(super) mode: Option<String>,
     pub(super) config: BTreeMap<String, Value>,
     pub(super) upstreams: Vec<UpstreamRequest>,
@@ -82,7 +84,8 @@ pub(super) struct UpstreamRequest {
     pub(super) destination_name: String,
     pub(super) datacenter: String,
     pub(super) local_bind_address: String,
-    pub(super) local_bind_port: u32,
+    #[serde(deserialize_with = "deserialize_port")]
+    pub(super) local_bind_port: u16,
     pub(super) config: BTreeMap<String, Value>,
     _mesh_gateway: MeshGatewayRequest,
     _centrally_configured: Unsupported,
@@ -178,4 +181,10 @@ pub struct CheckOwner {
 pub struct CheckUpdate {
     pub status: String,
     pub output: String,
+}
+
+/// Reads a port as a `u32`, for which request bodies may also use `"80"` and `80.0`.
+fn deserialize_port<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    let port = u32::deserialize(deserializer).ok().and_then(|number| number.try_into().ok());
+    port.ok_or_else(|| D::Error::custom("an integer from 0 to 65535"))
 }

@@ -12,7 +12,7 @@ use super::route_table::{CATALOG_EXAMPLE, EXAMPLE, RouteTableError};
 use crate::REMOTES_MAX;
 
 const TABLE_NAME: &str = "routes";
-const CATALOG_KEY: &str = "catalog";
+pub(super) const CATALOG_KEY: &str = "catalog";
 
 type Result<T> = std::result::Result<T, RouteTableError>;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, path::Path, str::FromStr, sync::Arc};
 use carrack_authority::redacted::Redacted;
 use carrack_base::{address::Address, config::networks::Networks, input_file::read_text, tls::server_name::SniName};
 
-use super::route_file::{self, RouteValue};
+use super::route_file::{self, CATALOG_KEY, RouteValue};
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 const ROUTES_MAX: usize = 10_000;
@@ -31,7 +31,10 @@ impl Destination {
     fn from_addresses(route: &str, addresses: Vec<String>) -> Result<Self, RouteTableError> {
         for address in &addresses {
             if !Address::split(address).is_host_with_port() || !address.bytes().all(|byte| byte.is_ascii_graphic()) {
-                let reason = format!("expected \"HOST:PORT\", but found `{}`", Redacted::new(address));
+                let mut reason = format!("expected \"HOST:PORT\", but found `{}`", Redacted::new(address));
+                if address == CATALOG_KEY || (address.contains('/') && address.parse::<Networks>().is_ok()) {
+                    reason = format!("{reason}; a catalog route is a line such as {CATALOG_EXAMPLE}");
+                }
                 return Err(RouteTableError::for_route(route, reason));
             }
         }
@@ -45,6 +48,12 @@ impl Destination {
         }
         if entries.iter().any(|entry| entry.trim().is_empty() || entry.contains(',')) {
             return Err(invalid("expected one network in each string"));
+        }
+
+        for entry in &entries {
+            if let Err(error) = entry.parse::<Networks>() {
+                return Err(invalid(&format!("`{}` is not a valid network: {error}", Redacted::new(entry))));
+            }
         }
 
         let networks = entries.join(",").parse::<Networks>().map_err(|error| invalid(&error.to_string()))?;
@@ -223,6 +232,9 @@ mod tests {
             ("[routes]\n'*.dc1.internal.test' = { catalog = true }", "IP/PREFIX"),
             ("[routes]\n'*.dc1.internal.test' = { catalog = [''] }", "one network"),
             ("[routes]\n'*.dc1.internal.test' = { catalog = ['127.0.0.1/8'] }", "prefix length"),
+            ("[routes]\n'*.dc1.internal.test' = { catalog = ['10.0.0.0/8', '10.1.0.7/16'] }", "`10.1.0.7/16`"),
+            ("[routes]\na = 'catalog'", "{ catalog = ["),
+            ("[routes]\na = ['10.1.0.0/16']", "{ catalog = ["),
             (&format!("a = {}", "[".repeat(999)), "exactly one table"),
         ] {
             let error = text.parse::<RouteTable>().unwrap_err().to_string();

@@ -161,5 +161,7 @@ fn with_schedule(probe: Probe, request: &CheckRequest) -> Result<CheckMethod, Se
 }
 
 fn check_period(field: &'static str, period: Duration) -> Result<(), ServiceError> {
-    require(period >= PERIOD_MIN, field, &format!("set it to at least {}", duration::format(PERIOD_MIN)))
+    let minimum = duration::format(PERIOD_MIN);
+    let reason = format!(r#"set it to at least {minimum}, as in "30s"; a number without a unit is in nanoseconds"#);
+    require(period >= PERIOD_MIN, field, &reason)
 }

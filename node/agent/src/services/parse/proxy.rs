@@ -6,7 +6,7 @@ use carrack_authority::spiffe::Name;
 use carrack_base::address::parse_host_name;
 use carrack_client::catalog::{ServiceProxy, ServiceUpstream};
 
-use super::{check_size, parse_name, parse_port, require};
+use super::{check_size, parse_name, require};
 use crate::services::{
     ServiceError,
     request::{ProxyRequest, UpstreamRequest},
@@ -24,7 +24,7 @@ pub(super) fn parse_proxy(request: ProxyRequest) -> Result<ServiceProxy, Service
         destination_service_name: request.destination_service_name.unwrap_or_default(),
         destination_service_id: request.destination_service_id.unwrap_or_default(),
         local_service_address: request.local_service_address.unwrap_or_default(),
-        local_service_port: parse_port("Proxy.LocalServicePort", request.local_service_port)?,
+        local_service_port: request.local_service_port,
         config: request.config,
         upstreams: request.upstreams.into_iter().map(parse_upstream).collect::<Result<_, _>>()?,
     };
@@ -62,7 +62,7 @@ fn parse_upstream(request: UpstreamRequest) -> Result<ServiceUpstream, ServiceEr
         destination_name: request.destination_name,
         datacenter: request.datacenter,
         local_bind_address: request.local_bind_address,
-        local_bind_port: parse_port("Proxy.Upstreams.LocalBindPort", request.local_bind_port)?,
+        local_bind_port: request.local_bind_port,
         config: request.config,
     })
 }
