@@ -4,6 +4,7 @@
 //! [`Registry`]. Every change is written to the file before it takes effect, so a restart restores the reported state.
 
 mod changes;
+mod deleted_namespaces;
 mod error;
 mod fair_limit;
 mod files;
@@ -83,13 +84,13 @@ impl Services {
         }
     }
 
-    /// Runs the checks, and retries failed writes, until the future is dropped.
+    /// Runs the checks, retries failed writes and applies namespace deletions, until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         // Before its first connection, the agent can neither authenticate a TTL update nor recognize its own address.
         self.wait_for_catalog(|catalog| matches!(catalog, CatalogRevision::Known { .. })).await;
         self.has_seen_catalog.store(true, Ordering::Relaxed);
 
-        tokio::join!(self.run_checks(), self.repair_files());
+        tokio::join!(self.run_checks(), self.repair_files(), self.watch_deleted_namespaces());
     }
 
     async fn require_catalog(&self) -> Result<(), ServiceError> {

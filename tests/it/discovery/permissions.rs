@@ -37,7 +37,7 @@ fn discovery_and_listing_respect_namespaces_and_policies() {
     let default_host = datacenter.add_host("n1", &["web"]);
     let team_host = datacenter.add_host("n2", &["team-a/api", "team-a/web"]);
     let _default_web = default_host.start_instance("web", "of-default");
-    let _team_web = team_host.start_instance("team-a/web", "of-team-a");
+    let team_web = team_host.start_instance("team-a/web", "of-team-a");
     assert_eq!(datacenter.wait_for_health("web", &["passing"])[0]["Node"], "n1");
     assert_eq!(datacenter.wait_for_health("team-a/web", &["passing"])[0]["Node"], "n2");
 
@@ -63,4 +63,7 @@ fn discovery_and_listing_respect_namespaces_and_policies() {
         assert!(listed.errors.contains(missing), "{listed:?}");
         assert_eq!(listed_services(&listed.expect_output()), Vec::<&str>::new());
     }
+
+    datacenter.run("namespace delete team-a --force");
+    team_web.proxy.wait_for_log("the namespace `team-a` is deleted; stop the proxy");
 }

@@ -59,6 +59,10 @@ impl Services {
         try_join_all(lookups).await?;
 
         let writer = self.acquire_writer(record.tenant()).await?;
+        if self.is_namespace_deleted(&registrant.namespace) {
+            return Err(ServiceError::invalid("Namespace", "the namespace is deleted; use another one"));
+        }
+
         let file = complete_record(&self.table(), registrant, &mut record, replaces_checks)?;
         self.commit(&writer, file, Some(record)).await
     }

@@ -188,6 +188,16 @@ impl Table {
         self.entries.remove(&file);
     }
 
+    /// Removes the matching registrations, and marks their files as outdated. Returns the keys of their services.
+    pub(super) fn remove_if(&mut self, condition: impl Fn(&Record) -> bool) -> Vec<InstanceKey> {
+        let mut removed = Vec::new();
+        for (file, entry) in self.entries.extract_if(.., |_, entry| condition(&entry.record)) {
+            self.outdated.insert(file);
+            removed.push(entry.record.service.definition.key());
+        }
+        removed
+    }
+
     /// Applies the result of a check. Ignores it if the check no longer exists.
     pub(super) fn set_result(
         &mut self,

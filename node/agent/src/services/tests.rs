@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use self::host::Host;
 use super::{request::CheckUpdate, *};
+use crate::state_cache::tests::bundle_update;
 
 const CONNECTED: CatalogRevision = CatalogRevision::Known { node: Revision(0), as_of: Revision(1) };
 
@@ -79,6 +80,9 @@ async fn invalid_and_unsupported_fields_are_named() {
     for (field, body) in [
         ("Name", json!({})),
         ("Port", json!({ "Name": "web", "Port": 65_536 })),
+        ("`Port` must be an integer from 0 to 65535", json!({ "Name": "web", "Port": -1 })),
+        ("SidecarService.Port", json!({ "Name": "web", "Port": 80, "Connect": { "SidecarService": { "Port": 80 } } })),
+        ("nanoseconds", web(json!({ "TTL": 30 }))),
         ("Kind", json!({ "Name": "web", "Kind": "ingress-gateway" })),
         ("Weights", json!({ "Name": "web", "Weights": { "Passing": 2 } })),
         ("Tags", json!({ "Name": "web", "Tags": ["a".repeat(4096)] })),
@@ -201,4 +205,24 @@ async fn registering_needs_the_feature_level() {
     let error = register(&services, web(Value::Null)).await.unwrap_err();
     assert!(error.contains("feature level 5"), "{error}");
     assert_eq!(host.state().writes, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_namespace_loses_its_registrations_and_their_files() {
+    let host = Arc::default();
+    let (services, _task) = start(&host);
+    let team = Registrant { namespace: Name::parse_namespace("team-a").unwrap(), ..registrant() };
+    let request = || json_body::from_value("", web(json!({ "TTL": "1h" }))).unwrap();
+    services.register(&team, request(), false).await.unwrap();
+    register(&services, web(Value::Null)).await.unwrap();
+    assert_eq!(statuses_after(&services, 1).await.len(), 2);
+
+    let mut bundle = bundle_update();
+    bundle.deleted_namespaces.insert(team.namespace.clone());
+    assert!(services.state_cache.update_bundle(Revision(5), bundle));
+    assert_eq!(statuses_after(&services, 1).await, [Passing]);
+    assert_eq!(statuses(&restore(&host)), [Passing]);
+
+    let error = services.register(&team, request(), false).await.unwrap_err();
+    assert!(error.to_string().contains("is deleted"), "{error}");
 }

@@ -13,23 +13,32 @@ use carrack_authority::{
 
 use crate::issuance::service::TOKEN_IS_STALE;
 
+/// The remedy for every refusal, if the instance is no longer needed.
+const DEREGISTRATION_ADVICE: &str =
+    "to deregister the instance, stop its proxy, or send PUT /v1/agent/service/deregister/ID?ns=NAMESPACE to its agent";
+
 /// The reason why one instance of a report is not stored.
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceRefusal {
-    #[error("the registering token does not exist or has expired; register the instance again with a valid token")]
+    #[error("the namespace `{0}` is deleted; stop the proxy that registers this instance")]
+    NamespaceDeleted(Name),
+    #[error(
+        "the registering token does not exist or has expired; register the instance again with a valid token; \
+         {DEREGISTRATION_ADVICE}"
+    )]
     UnknownToken,
-    #[error("the registering token is global, and {TOKEN_IS_STALE}")]
+    #[error("the registering token is global, and {TOKEN_IS_STALE}; {DEREGISTRATION_ADVICE}")]
     StaleToken,
-    #[error("the registering token lacks service:write on `{0}`")]
+    #[error("the registering token lacks service:write on `{0}`; grant that permission; {DEREGISTRATION_ADVICE}")]
     NotPermitted(Name),
     #[error(
         "the ID belongs to an instance of `{0}`, on which the registering token lacks service:write; deregister the \
          ID, and use another one"
     )]
     ReplacementNotPermitted(Name),
-    #[error(transparent)]
+    #[error("{0}; {DEREGISTRATION_ADVICE}")]
     Invalid(#[from] InvalidInstance),
-    #[error(transparent)]
+    #[error("{0}; {DEREGISTRATION_ADVICE}")]
     Rejected(#[from] Rejection),
 }
 
@@ -62,6 +71,11 @@ impl RegistrationCheck for StateCheck<'_> {
         definition: &Definition,
         replaced: Option<&Definition>,
     ) -> Result<(), InstanceRefusal> {
+        // The deletion of a namespace includes its tokens, so the next check would hide this cause.
+        if self.state.access().is_namespace_deleted(definition.service.namespace()) {
+            return Err(InstanceRefusal::NamespaceDeleted(definition.service.to_namespace()));
+        }
+
         let token = secret.and_then(|secret| self.state.access().acl().token_by_secret(secret, self.now));
         let token = token.ok_or(InstanceRefusal::UnknownToken)?;
         if self.state.is_stale(token, self.now, self.token_staleness_max) {

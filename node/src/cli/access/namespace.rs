@@ -224,7 +224,8 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
         );
         return Err(CliError::usage(
             message,
-            "add --force to delete the namespace and its contents, and revoke its certificates",
+            "add --force to delete the namespace and its contents, and revoke its certificates; this also deregisters \
+             its service instances",
         ));
     }
 

@@ -77,6 +77,7 @@ fn only_a_new_definition_needs_a_token_and_is_refused_alone() {
     ];
     assert_eq!(diff.changes, expected);
     assert!(matches!(&diff.refused[..], [(refused, _)] if *refused == key("forbidden")));
+    assert!(diff.refused[0].1.to_string().contains("/v1/agent/service/deregister/"));
     assert!(!diff.is_incomplete);
 }
 
