@@ -13,7 +13,8 @@ use carrack_base::{
 };
 use carrack_client::{
     endpoints::{
-        CREATE_FEDERATION_TOKEN, CREATE_JOIN_TOKEN, CREATE_POLICY, CREATE_ROLE, LOG_IN, READ_AGENT_CACHE, READ_STATUS,
+        CREATE_FEDERATION_TOKEN, CREATE_JOIN_TOKEN, CREATE_POLICY, CREATE_ROLE, LIST_SERVICES, LOG_IN,
+        READ_AGENT_CACHE, READ_STATUS,
     },
     error_reason::ErrorReason,
 };
@@ -437,6 +438,10 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         (Some(ErrorReason::UnknownRoute), _) if request.ends_with(READ_AGENT_CACHE.operation.path) => {
             "only an agent has a cache; pass the address of an agent with --http-addr or CARRACK_HTTP_ADDR"
         }
+        (Some(ErrorReason::UnknownRoute), _) if request.contains(LIST_SERVICES.operation.path) => {
+            "the server or agent runs a release without service discovery; upgrade it, and run `carrack upgrade \
+             finish` once all servers are upgraded"
+        }
         // An agent does not have all the routes of a server.
         (Some(ErrorReason::UnknownRoute), _) => {
             "the address may belong to an agent, and agents do not serve this API endpoint; pass the address of a \
@@ -524,6 +529,8 @@ mod tests {
             (tokens, 403, Some(ErrorReason::TokenNotFound), "mistyped"),
             (tokens, 403, Some(ErrorReason::NamespaceNotFound), "`carrack namespace list`"),
             (tokens, 404, None, "`list`"),
+            ("GET /v1/carrack/services", 404, Some(ErrorReason::UnknownRoute), "upgrade it"),
+            ("GET /v1/carrack/services/web", 404, Some(ErrorReason::UnknownRoute), "upgrade it"),
             (login, 403, Some(ErrorReason::AuthMethodNotFound), "`carrack acl auth-method list`"),
             (login, 403, Some(ErrorReason::NoBindingRule), "`acl:read`"),
             (login, 403, None, "--bearer-token-file"),

@@ -149,18 +149,26 @@ fn authorize(caller: &Caller, permissions: &TokenPermissions, service: Option<&N
 fn policy_advice(service: &Name, token_namespace: &Name) -> String {
     let rule = format!(r#"service "{}" {{ policy = "read" }}"#, service.local());
     if service.namespace() == token_namespace.as_str() {
-        return format!("grant it a policy with the rule `{rule}`");
+        return binding_advice(&rule);
     }
 
     // Only a policy in `default` can cover another namespace.
     let rule = format!(r#"namespace "{}" {{ {rule} }}"#, service.namespace());
     if token_namespace.is_default() {
-        format!("grant it a policy with the rule `{rule}`")
+        binding_advice(&rule)
     } else {
         format!(
             "create a policy in `default` with the rule `{rule}`, and make it a default policy of {token_namespace}"
         )
     }
+}
+
+/// A login token never gains a policy, so a new binding rule alone has no effect.
+fn binding_advice(rule: &str) -> String {
+    format!(
+        "create a policy with the rule `{rule}`, and bind it with `carrack acl binding-rule create --bind-type policy`; \
+         then delete the program's login token, so that the agent logs it in again"
+    )
 }
 
 fn to_status(error: CatalogWatchError) -> Status {
@@ -191,8 +199,9 @@ mod tests {
         let name = |text| Name::parse_service("name", text).unwrap();
         let advice = |namespace| policy_advice(&name("shop/web"), &name(namespace));
 
-        assert!(advice("shop").ends_with(r#"`service "web" { policy = "read" }`"#));
-        assert!(advice("default").ends_with(r#"`namespace "shop" { service "web" { policy = "read" } }`"#));
+        assert!(advice("shop").contains(r#"`service "web" { policy = "read" }`"#));
+        assert!(advice("default").contains("delete the program's login token"));
+        assert!(advice("default").contains(r#"`namespace "shop" { service "web" { policy = "read" } }`"#));
         assert!(advice("billing").ends_with("a default policy of billing"));
     }
 }
