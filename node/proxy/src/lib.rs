@@ -243,7 +243,7 @@ impl Proxy {
             } else {
                 RouteSource::Fixed(builder.build(upstream)?)
             };
-            let outbound = Outbound::new(self.agent.clone(), &upstream.target, routes, self.metrics.clone());
+            let outbound = Outbound::new(self.agent.clone(), upstream, routes, self.metrics.clone());
 
             let listener = listen(&*self.network, upstream.listen).await?;
             self.tasks.spawn(outbound.run(listener, self.connections.clone()));

@@ -3,6 +3,7 @@
 //! that certificate is no longer valid.
 
 mod query;
+mod repeat_limiter;
 mod route;
 
 use std::{io, sync::Arc};
@@ -15,8 +16,11 @@ use carrack_base::{
 };
 use tokio::sync::Semaphore;
 
-use self::route::{Route, UpstreamConnection};
 pub(super) use self::{query::QueryRouter, route::RouteBuilder};
+use self::{
+    repeat_limiter::RepeatLimiter,
+    route::{Route, UpstreamConnection},
+};
 use crate::{
     CONNECTIONS_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget,
     accept::{ConnectionTracker, serve_connections},
@@ -50,16 +54,20 @@ pub(super) struct Outbound {
     name: String,
     routes: RouteSource,
     metrics: Arc<ProxyMetrics>,
+    /// `None` if the upstream has only listed addresses. Every failure is then logged.
+    repeat_limiter: Option<RepeatLimiter>,
 }
 
 impl Outbound {
     pub(super) fn new(
         agent: SharedAgent,
-        target: &UpstreamTarget,
+        upstream: &Upstream,
         routes: RouteSource,
         metrics: Arc<ProxyMetrics>,
     ) -> Arc<Self> {
-        Arc::new(Self { agent, name: target.to_string(), routes, metrics })
+        let uses_catalog = upstream.uses_catalog() || matches!(routes, RouteSource::Query(_));
+        let repeat_limiter = uses_catalog.then(RepeatLimiter::default);
+        Arc::new(Self { agent, name: upstream.target.to_string(), routes, metrics, repeat_limiter })
     }
 
     /// Serves local programs until the future is dropped.
@@ -79,7 +87,9 @@ impl Outbound {
             Ok(connected) => connected,
             Err(error) => {
                 metrics.count(Direction::Out, name, Outcome::Refused);
-                log::warn!(service = name, %error, "cannot connect to an upstream service");
+                if self.repeat_limiter.as_ref().is_none_or(|limiter| limiter.admit(error.to_string())) {
+                    log::warn!(service = name, %error, "cannot connect to an upstream service");
+                }
                 return;
             }
         };
