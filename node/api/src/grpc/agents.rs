@@ -222,7 +222,7 @@ fn connected_address(agent: &Agent, context: &ServerContext) -> Option<IpAddr> {
 /// The error message for an agent that was removed.
 const NOT_AN_AGENT: &str = "the client's key does not belong to a registered agent: the agent was removed, or its host \
     has joined again; create a new token with `carrack token agent`, and start the agent with `--join` and an empty \
-    data directory. An agent that uses `--login` only needs a restart";
+    data directory. Then repeat its HTTP service registrations. An agent that uses `--login` only needs a restart";
 
 impl agents_server::Agents for AgentsService {
     type FollowStream = RpcStream<FollowResponse>;
