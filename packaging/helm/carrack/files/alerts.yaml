@@ -514,6 +514,14 @@ groups:
         annotations:
           summary: "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire."
           runbook_url: docs/operations/troubleshooting.md#agent_files_failing
+      - alert: CarrackCatalogOutdated
+        expr: max without (instance, pod) (carrack_problems{code="catalog_outdated"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server has refused an agent's service instance, or changes to the catalog have waited for 30 s."
+          runbook_url: docs/operations/troubleshooting.md#catalog_outdated
       - alert: CarrackTableNearlyFull
         expr: max without (instance, pod) (carrack_problems{code="table_nearly_full"}) > 0
         for: 5m
