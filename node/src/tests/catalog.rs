@@ -7,7 +7,8 @@ use carrack_authority::{
         Check, CheckKind, CheckStatus, Definition, Instance, InstanceChange, InstanceKind, NodeChange, NodeEvent,
         NodeResult, NodeUpdate, ProxyTarget,
     },
-    id::{Digest, Revision},
+    id::{Digest, FeatureLevel, Revision},
+    levels::readers::Reader,
     spiffe::Name,
 };
 use serde_json::{Value, json};
@@ -62,6 +63,9 @@ pub(super) async fn with_instances() -> Datacenter {
     let token = AgentToken { secret, node: name("n1"), expires_at, consumed: None, created: Revision(0) };
     propose(&datacenter, Command::CreateAgentToken(token)).await;
     propose(&datacenter, Command::AdmitAgent { secret, node: name("n1"), public_key: AGENT_KEY }).await;
+
+    let reader = Reader::Agent(AGENT_KEY);
+    propose(&datacenter, Command::AnnounceReader { reader, reads: FeatureLevel::SUPPORTED }).await;
 
     let mut sidecar = instance("web-sidecar-proxy", "sidecar", &[], CheckStatus::Passing);
     sidecar.definition.kind = InstanceKind::Proxy(ProxyTarget { service: name("web"), instance: Some("web-1".into()) });
