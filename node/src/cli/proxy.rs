@@ -32,7 +32,7 @@ pub struct ProxyArgs {
     #[arg(long)]
     pub register: bool,
     /// IP address to register; default: the address of --listen unless it is a wildcard, or else the agent's
-    /// advertise_address
+    /// advertise.address
     #[arg(long, value_name = "IP", requires = "register")]
     pub register_address: Option<IpAddr>,
     /// Check the registered application with an HTTP GET of this URL, on the host of --to or a loopback address;
