@@ -48,7 +48,7 @@ pub enum NodeResult {
     Applied {
         /// The node's revision after the update, or zero if it has no instances.
         revision: Revision,
-        /// The changes that had no effect. A refused replacement leaves the former instance in the catalog.
+        /// The changes that had no effect. A refused replacement leaves the previous instance in the catalog.
         refused: Vec<(InstanceKey, Rejection)>,
     },
 }

@@ -46,7 +46,7 @@ impl ClusterState {
         self.proven_nodes.get(agent_key)
     }
 
-    /// Returns the command that removes an agent that leaves by itself, or that has been disconnected for too long.
+    /// Returns the command that removes an agent that requests to leave, or that has been disconnected for too long.
     pub fn retirement_command(&self, agent: &Agent) -> Command {
         let node = agent.node.clone();
         let expected = agent.modified;

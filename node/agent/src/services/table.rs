@@ -136,7 +136,7 @@ impl Table {
         (SIDECAR_PORT_MIN..=u16::MAX).find(is_unused).ok_or(RegisterError::AgentFull.into())
     }
 
-    /// Checks that `record` is valid, has IDs of its own, and is within the agent's limits.
+    /// Checks that `record` is valid, has unique IDs, and is within the agent's limits.
     pub(super) fn check(&self, file: FileId, record: &Record) -> Result<(), ServiceError> {
         record.validate()?;
 

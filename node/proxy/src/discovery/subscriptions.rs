@@ -28,7 +28,7 @@ use crate::agent::AgentSocket;
 /// Maximum number of subscriptions on one connection. The agent allows 256 streams, including those that are closing.
 pub(super) const SUBSCRIPTIONS_PER_CONNECTION_MAX: usize = 128;
 
-/// A connection to the agent that opens on first use. The channel reconnects by itself after that.
+/// A connection to the agent that opens on first use. The channel reconnects automatically after that.
 pub(super) type Connection = OnceCell<Channel>;
 
 /// The current state of a subscription.

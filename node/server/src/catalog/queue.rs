@@ -84,7 +84,7 @@ impl UpdateQueue {
         }
     }
 
-    /// Waits for the updates of the next command. Drops the updates that are outdated, and those whose call has ended,
+    /// Waits for the updates of the next command. Drops the updates that are outdated, and those whose RPC has closed,
     /// because their agents may have reported newer instances to another server.
     pub(super) async fn next_batch(&self, is_current: impl Fn(&NodeUpdate) -> bool) -> Vec<(NodeUpdate, Reply)> {
         loop {
