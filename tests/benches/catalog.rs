@@ -49,10 +49,10 @@ pub(crate) struct CatalogArguments {
     #[arg(long, default_value_t = 15)]
     registrations: u32,
     /// Number of rounds that each measure the issuing rate with and without flapping
-    #[arg(long, default_value_t = 6)]
+    #[arg(long, default_value_t = 4)]
     rounds: usize,
-    /// Length of each measurement of the issuing rate in seconds
-    #[arg(long, default_value = "5")]
+    /// Length of each measurement of the issuing rate in seconds; the default covers the longest delay of a report
+    #[arg(long, default_value = "12")]
     seconds: NonZero<u64>,
     /// Print every sample as JSON instead of a table
     #[arg(long)]

@@ -5,6 +5,7 @@
 //! catalog churn cannot starve issuance or revocation.
 
 mod diff;
+mod flap_damping;
 mod problems;
 mod queue;
 mod registration_check;
@@ -23,10 +24,12 @@ use carrack_authority::{
     id::{Digest, Revision},
 };
 use carrack_raft::{ProposeError, ReadError};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 pub(crate) use self::problems::report_problem;
-use self::{diff::Diff, problems::Refusals, queue::UpdateQueue, registration_check::StateCheck};
+use self::{
+    diff::Diff, flap_damping::FlapDamping, problems::Refusals, queue::UpdateQueue, registration_check::StateCheck,
+};
 pub use self::{problems::record_invalid_report, registration_check::InstanceRefusal, writer::write_instances};
 use crate::context::ServerContext;
 
@@ -39,6 +42,7 @@ pub const STORE_TIMEOUT: Duration = Duration::from_secs(40);
 #[derive(Default)]
 pub struct InstanceReports {
     queue: UpdateQueue,
+    flap_damping: FlapDamping,
     refusals: Refusals,
 }
 
@@ -141,13 +145,16 @@ fn compare_with(context: &ServerContext, state: &State, agent: &Agent, report: &
     ComparedReport { update, outcome: ReportOutcome { is_incomplete, refused, ..outcome } }
 }
 
-/// Replaces the agent's waiting report, and waits until the differences are committed.
+/// Replaces the agent's waiting report, and waits until the differences are committed. A flapping agent can wait
+/// longer.
 pub async fn store_differences(
     context: &ServerContext,
     agent: &Agent,
     ComparedReport { update, mut outcome }: ComparedReport,
 ) -> Result<ReportOutcome, ReportError> {
     let queue = &context.instance_reports.queue;
+    let response_at =
+        update.as_ref().and_then(|update| context.instance_reports.flap_damping.schedule_response(update));
 
     if let Some(update) = update {
         // The channel closes if the update is replaced, or is outdated before its turn.
@@ -168,5 +175,10 @@ pub async fn store_differences(
     }
 
     problems::record_outcome(context, agent, &outcome);
+
+    // The rest of an incomplete report can include registrations.
+    if let Some(response_at) = response_at.filter(|_| !outcome.is_incomplete) {
+        sleep_until(response_at).await;
+    }
     Ok(outcome)
 }
