@@ -3,6 +3,7 @@
 //! - `{ server, proxy } -> { agent, integrations } -> base`
 //! - `base -> { raft, federation } -> proto -> authority` and `raft -> ports -> authority`
 //! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
+//! - `api -> inject -> authority`
 //! - `agent -> client -> authority` and `simulation -> still-clock`
 
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use super::files::root;
 const LAYERS: [&[&str]; 12] = [
     &[WORKSPACE_HACK],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
-    &["carrack-proto", "carrack-pkcs11", "carrack-client", "carrack-ports"],
+    &["carrack-proto", "carrack-pkcs11", "carrack-client", "carrack-ports", "carrack-inject"],
     &["carrack-raft", "carrack-federation"],
     &["carrack-base"],
     &["carrack-integrations", "carrack-agent"],
@@ -155,6 +156,7 @@ mod tests {
             ("carrack-proxy", "carrack-server"),
             ("carrack-integrations", "carrack-raft"),
             ("carrack-client", "carrack-base"),
+            ("carrack-inject", "carrack-ports"),
             ("carrack-base", STILL_CLOCK),
             ("carrack-unheard-of", "serde"),
             (WORKSPACE_HACK, "carrack-authority"),
