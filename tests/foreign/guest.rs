@@ -22,6 +22,12 @@ fn pods_with_one_user_id_get_their_own_identities_from_the_charts_agent() {
     run_with_kubernetes("test_guest_pods.py");
 }
 
+#[test]
+#[ignore = "run by .ci/full guest"]
+fn annotated_pods_join_the_mesh_and_leave_no_records() {
+    run_with_kubernetes("test_guest_injection.py");
+}
+
 fn run_with_kubernetes(script: &str) {
     let server = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
     let others = [("helm", HELM), ("kubectl", apiserver::CLIENT), ("etcd", apiserver::ETCD)];

@@ -8,6 +8,7 @@ use carrack_tests::{apiserver, binary, program};
 pub(crate) const HELM: &str = "kubernetes-helm=4.2.0";
 
 /// Runs a script. Each of `programs` is a name and its conda-forge package, and is passed in an environment variable.
+#[expect(clippy::print_stdout, reason = "some scripts print measurements, which `--nocapture` shows")]
 pub(crate) fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("foreign/packaging").join(script);
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
@@ -26,6 +27,8 @@ pub(crate) fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) 
     let output = command.output().expect("failed to run `unshare` (from util-linux)");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{} failed; it needs root:\n{text}", script.display());
+
+    print!("{text}");
 }
 
 #[test]

@@ -48,6 +48,8 @@ systemd-run --unit kubelet -E GOGC=400 kubelet --config /srv/kubelet.json --kube
 systemd-run --unit kube-proxy -E GOGC=400 kube-proxy --kubeconfig /srv/administrator.conf --conntrack-max-per-core 0 --iptables-sync-period 10m
 """
 VOLUMES = 16
+# Emulation delays Raft's heartbeats.
+EMULATED_RAFT_FLAGS = ["--raft-heartbeat-interval=1s", "--raft-election-timeout-min=5s", "--raft-election-timeout-max=10s"]
 
 
 def write_image(archive, name, root, user, entrypoint):
@@ -113,8 +115,9 @@ class Cluster:
         run("strip", image.path(image.entrypoint[0]))
         write_image(guest.path("/srv/carrack.oci"), image_name, image.root, image.user, image.entrypoint)
         Path("busybox/bin").mkdir(parents=True)
-        for name in ["sleep", "cat"]:
-            shutil.copy(guest.path("/bin/busybox"), f"busybox/bin/{name}")
+        shutil.copy(guest.path("/bin/busybox"), "busybox/bin")
+        for name in ["cat", "httpd", "sh", "sleep", "wget"]:
+            Path("busybox/bin", name).symlink_to("busybox")
         for name in ["pause", "busybox"]:
             write_image(guest.path(f"/srv/{name}.oci"), f"localhost/{name}:1", "busybox", "65532", ["/bin/sleep", "86400"])
         for name in ["ca.crt", "node.conf", "administrator.conf"]:

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from guest import PATIENCE, code_blocks
-from guest_cluster import Cluster
+from guest_cluster import EMULATED_RAFT_FLAGS, Cluster
 from sandbox import CARRACK, PACKAGING, run, wait_for
 
 GUIDE = "guides/kubernetes.md"
@@ -20,8 +20,7 @@ VALUES = {
     "server": {
         "antiAffinity": "preferred",
         "admissionPolicy": True,
-        # Emulation delays Raft's heartbeats.
-        "extraArgs": ["--raft-heartbeat-interval=1s", "--raft-election-timeout-min=5s", "--raft-election-timeout-max=10s"],
+        "extraArgs": EMULATED_RAFT_FLAGS,
     },
 }
 UPGRADE = "helm upgrade carrack packaging/helm/carrack --namespace carrack --reuse-values"
