@@ -1,7 +1,7 @@
 //! Agents, which run next to the workloads on each host. An agent joins with a one-time token, and is identified
 //! afterward by the public key that it presented.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,17 @@ pub const AGENT_TOKENS_MAX: usize = 1_024;
 pub const AGENT_TOKENS_PER_NODE_RESERVED: usize = 8;
 /// Maximum TTL of an agent token, which limits the exposure of an unused secret.
 pub const AGENT_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
+
+/// Maximum number of pod agents in one Kubernetes namespace.
+pub const POD_AGENTS_PER_NAMESPACE_MAX: usize = 5_000;
+/// Maximum number of unused agent tokens for the pods of one Kubernetes namespace.
+pub const AGENT_TOKENS_PER_NAMESPACE_MAX: usize = 256;
+/// A Kubernetes namespace with this many unused agent tokens cannot use the second half of the table.
+pub const AGENT_TOKENS_PER_NAMESPACE_RESERVED: usize = 8;
+/// Number of unused agent tokens that a pod keeps. With only one, a delayed login would invalidate its own retry.
+pub const AGENT_TOKENS_PER_POD_MAX: usize = 2;
+/// The `Meta` key that marks a pod agent's login for its workload. Servers refuse the login if the pod has no agent.
+pub const SIDECAR_META_KEY: &str = "carrack-sidecar";
 
 /// Maximum number of names in one report of lagging agents. Each report is a Raft log entry, and an operator needs only
 /// a few examples.
@@ -45,6 +56,28 @@ pub struct ProvenNode {
     /// The agent's service account, as `namespace/name`.
     pub account: String,
     pub node: String,
+}
+
+/// The only pod that an agent may serve, according to the TokenReview at the agent's login.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProvenPod {
+    /// The auth method of the login. It identifies the cluster.
+    pub method: Name,
+    /// The Kubernetes namespace.
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+}
+
+impl fmt::Display for ProvenPod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// Returns the node name of a pod's agent, or `None` if the pod's UID is empty or cannot be part of a name.
+pub fn pod_agent_name(uid: &str) -> Option<Name> {
+    Name::parse("node name", &format!("pod-{uid}")).ok().filter(|_| !uid.is_empty())
 }
 
 /// The record of an agent that has joined the datacenter.

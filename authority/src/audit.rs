@@ -120,7 +120,9 @@ impl Command {
             Self::CommitRestore { .. } => "backup.restore",
             Self::CreateJoinToken(_) | Self::CreateJoinTokenBy { .. } => "join-token.create",
             Self::Import(_) => "import.apply",
-            Self::CreateAgentToken(_) | Self::CreateAgentTokenForNode(..) => "agent-token.create",
+            Self::CreateAgentToken(_) | Self::CreateAgentTokenForNode(..) | Self::CreateAgentTokenForPod(..) => {
+                "agent-token.create"
+            }
             Self::CreateFederationToken(_) => "federation-token.create",
             Self::DeleteUnusedToken { .. } => "one-time-token.delete",
             Self::ActivateJoinSecret { .. } => "join-secret.activate",
@@ -179,7 +181,9 @@ impl Command {
             | Self::RevokeForwardedLeaves(..)
             | Self::Acme(AcmeCommand::Revoke { .. }) => "certificate.revoke",
             Self::BootstrapAcl { .. } => "token.bootstrap",
-            Self::PutToken { .. } | Self::PutLoginToken { .. } | Self::RecordLogin(_) => "token.write",
+            Self::PutToken { .. } | Self::PutLoginToken { .. } | Self::RecordLogin(_) | Self::RecordPodLogin(..) => {
+                "token.write"
+            }
             Self::ExtendLogins { .. } => "token.extend",
             Self::PutAnnotated { .. } => "acl.write",
             Self::SetTokenSecretKey { .. } => "token-secrets.write",

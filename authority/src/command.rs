@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
     acme::AcmeCommand,
-    agent::{AgentToken, LaggingAgents, ProvenNode},
+    agent::{AgentToken, LaggingAgents, ProvenNode, ProvenPod},
     ca_config::{CaConfig, CaSettings},
     catalog::{NodeChange, NodeUpdate, QueryId, QueryTarget},
     crl::CrlCommand,
@@ -631,6 +631,7 @@ pub enum Command {
     /// Records the connectivity of catalog nodes, and deletes the expired ones.
     UpdateNodes(Vec<NodeChange>),
     /// Like [`Self::RemoveAgent`], but keeps the instances as disconnected, because workloads can outlive their agent.
+    /// A pod agent's instances are deleted.
     RetireAgent {
         node: Name,
         /// The revision of the agent's record, for compare-and-set.
@@ -650,4 +651,8 @@ pub enum Command {
         /// The revision of the query, because the permission to delete it depends on its name.
         based_on: Revision,
     },
+    /// Like [`Self::CreateAgentToken`], but restricts the joining agent to one pod.
+    CreateAgentTokenForPod(AgentToken, Arc<ProvenPod>),
+    /// Like [`Self::RecordLogin`], but the token is deleted together with the named pod agent.
+    RecordPodLogin(Box<NewLogin>, Name),
 }

@@ -209,6 +209,8 @@ pub const LEAF_LIFETIMES: FeatureLevel = FIFTH;
 pub const ACME_EXTENSIONS: FeatureLevel = FIFTH;
 /// Agents can register service instances in the catalog, and operators can store prepared queries.
 pub const CATALOG: FeatureLevel = FIFTH;
+/// An agent can be restricted to one Kubernetes pod, and is removed with its tokens when that pod terminates.
+pub const POD_AGENTS: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -407,6 +409,7 @@ impl Command {
             | Self::RetireAgent { .. }
             | Self::PutQuery { .. }
             | Self::DeleteQuery { .. } => CATALOG,
+            Self::CreateAgentTokenForPod(..) | Self::RecordPodLogin(..) => POD_AGENTS,
         }
     }
 }
@@ -505,6 +508,7 @@ impl StateRecord {
             Self::Acme(_) => ACME,
             Self::Party(_) | Self::KeyRemoval(..) => LOADED_TRUST,
             Self::CatalogNode(_) | Self::Instance(_) | Self::Query(_) => CATALOG,
+            Self::ProvenPod(..) | Self::AgentTokenPod(..) | Self::LoginAgent(..) => POD_AGENTS,
         }
     }
 }

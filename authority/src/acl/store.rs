@@ -35,6 +35,9 @@ pub struct Acl {
     pub(crate) recorded_logins: OrdMap<AccessorId, Arc<Login>>,
     /// The login tokens whose extension waits for the leader to evaluate the binding rules.
     pub(crate) due_logins: OrdSet<AccessorId>,
+    /// The pod agent whose removal deletes each login token of its pod.
+    pub(crate) login_agents: OrdMap<AccessorId, Name>,
+    logins_by_agent: OrdMap<Name, OrdSet<AccessorId>>,
     by_secret: OrdMap<Digest, AccessorId>,
     by_expiry: OrdSet<(Timestamp, AccessorId)>,
     /// Tokens that were created by a login, indexed by auth method.
@@ -83,10 +86,32 @@ impl Acl {
         self.login_subjects.insert(accessor, subject)
     }
 
+    /// Links a login token to a pod agent. If the token already has one, keeps it and returns it.
+    pub(crate) fn add_login_agent(&mut self, accessor: AccessorId, agent: Name) -> Option<Name> {
+        if let Some(known) = self.login_agents.get(&accessor) {
+            return Some(known.clone());
+        }
+
+        self.logins_by_agent.entry(agent.clone()).or_default().insert(accessor);
+        self.login_agents.insert(accessor, agent)
+    }
+
+    fn remove_login_agent(&mut self, accessor: AccessorId) {
+        if let Some(agent) = self.login_agents.remove(&accessor)
+            && let Some(logins) = self.logins_by_agent.get_mut(&agent)
+        {
+            logins.remove(&accessor);
+            if logins.is_empty() {
+                self.logins_by_agent.remove(&agent);
+            }
+        }
+    }
+
     pub(crate) fn delete_token(&mut self, accessor: AccessorId) -> Option<Arc<Token>> {
         if let Some(subject) = self.login_subjects.remove(&accessor) {
             self.logins_by_subject.decrement(subject);
         }
+        self.remove_login_agent(accessor);
         self.recorded_logins.remove(&accessor);
         self.due_logins.remove(&accessor);
         self.acme.delete_credential(accessor);
@@ -201,6 +226,16 @@ impl Acl {
     /// Returns the accessor IDs of the tokens that were created by logins with `method`.
     pub fn login_tokens(&self, method: &Name) -> Vec<AccessorId> {
         self.logins.get(method).into_iter().flatten().copied().collect()
+    }
+
+    /// Returns the pod agent whose removal deletes a login token.
+    pub fn login_agent(&self, accessor: AccessorId) -> Option<&Name> {
+        self.login_agents.get(&accessor)
+    }
+
+    /// Returns the accessor IDs of the login tokens of a pod agent's pod.
+    pub fn logins_of_agent(&self, agent: &Name) -> Vec<AccessorId> {
+        self.logins_by_agent.get(agent).into_iter().flatten().copied().collect()
     }
 
     /// Returns the number of tokens that were created by logins with `method`.

@@ -16,7 +16,10 @@ use crate::{
         ACCOUNTS_MAX, ACCOUNTS_PER_CREDENTIAL_MAX, ACME_REVOCATIONS_MAX, CREDENTIALS_MAX, ORDER_BYTES_MAX,
         ORDER_BYTES_PER_CREDENTIAL_MAX, REVOCATIONS_PER_CREDENTIAL_MAX, Resource,
     },
-    agent::{AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NODE_RESERVED, AGENTS_MAX},
+    agent::{
+        AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NAMESPACE_MAX, AGENT_TOKENS_PER_NAMESPACE_RESERVED,
+        AGENT_TOKENS_PER_NODE_RESERVED, AGENTS_MAX, POD_AGENTS_PER_NAMESPACE_MAX,
+    },
     catalog::{INSTANCES_MAX, INSTANCES_PER_AGENT_MAX, INSTANCES_PER_SERVICE_MAX, QUERIES_MAX},
     compromise::COMPROMISED_MAX,
     crl::{
@@ -155,7 +158,11 @@ pub const TABLES: &[TableLimit] = &[
         name: "agents",
         records: "agents",
         limit: AGENTS_MAX,
-        shares: &[(1, "per node name"), (AGENTS_MAX - reserve(AGENTS_MAX), "in total for logins")],
+        shares: &[
+            (1, "per node name"),
+            (POD_AGENTS_PER_NAMESPACE_MAX, "pod agents per Kubernetes namespace"),
+            (AGENTS_MAX - reserve(AGENTS_MAX), "in total for logins"),
+        ],
         when_full: Fails { remedy: "Run `carrack agent remove` for lost hosts, or set `agent.remove_after`" },
         count: |state| state.cluster().agent_count(),
     },
@@ -163,7 +170,12 @@ pub const TABLES: &[TableLimit] = &[
         name: "agent_tokens",
         records: "unused agent tokens",
         limit: AGENT_TOKENS_MAX,
-        shares: &[(AGENT_TOKENS_PER_NODE_RESERVED, "per node name for logins, once the table is half full")],
+        shares: &[
+            (AGENT_TOKENS_PER_NODE_RESERVED, "per node name for logins, once the table is half full"),
+            (AGENT_TOKENS_PER_NAMESPACE_MAX, "per Kubernetes namespace for pod agents"),
+            (AGENT_TOKENS_PER_NAMESPACE_RESERVED, "per such namespace, once the table is half full"),
+            (AGENT_TOKENS_MAX - reserve(AGENT_TOKENS_MAX), "in total for pod agents"),
+        ],
         when_full: Fails { remedy: "Check `carrack token list`, and delete the tokens that no agent needs" },
         count: |state| unused_tokens(state, JoinerKind::Agent),
     },

@@ -79,7 +79,7 @@ impl Command {
     pub fn token(&self) -> Option<&Token> {
         match self {
             Self::PutToken { token, .. } | Self::PutLoginToken { token, .. } => Some(token),
-            Self::RecordLogin(login) => Some(&login.token),
+            Self::RecordLogin(login) | Self::RecordPodLogin(login, _) => Some(&login.token),
             Self::Acme(AcmeCommand::CreateCredential(new)) => Some(&new.token),
             _ => None,
         }
@@ -118,6 +118,7 @@ impl Command {
             | Self::RevokeLeaf { .. }
             | Self::CreateAgentToken(_)
             | Self::CreateAgentTokenForNode(..)
+            | Self::CreateAgentTokenForPod(..)
             | Self::AdmitAgent { .. }
             | Self::RemoveAgent { .. }
             | Self::PutIntention { .. }
@@ -187,6 +188,7 @@ impl Command {
             | Self::RevokeDatacenter { .. }
             | Self::Dismiss(_)
             | Self::RecordLogin(_)
+            | Self::RecordPodLogin(..)
             | Self::RestoreRootKey { .. }
             | Self::AnnounceProxies(_)
             | Self::ConfirmMesh(_)

@@ -8,6 +8,7 @@
 //! - A node ID is never assigned twice. No two servers share a name or a Raft store.
 //! - A one-time token admits one key. No two agents share a key.
 //! - An agent's proven node and reported feature level are deleted with its key.
+//! - A pod agent stays restricted to its pod until it is removed, and never has a proven node.
 
 mod agents;
 mod clock;
@@ -18,6 +19,7 @@ mod levels;
 mod lifecycle;
 pub(super) mod members;
 mod one_time_tokens;
+mod pod_agents;
 mod readers;
 pub(super) mod recipients;
 mod records;
@@ -31,7 +33,8 @@ use imbl::OrdMap;
 use self::identity::Cluster;
 use crate::{
     acl::AccessorId,
-    agent::{Agent, AgentToken, ProvenNode},
+    agent::{Agent, AgentToken, ProvenNode, ProvenPod},
+    capacity::TenantCounts,
     clock::ClusterClock,
     id::{Digest, FeatureLevel, NodeId, Revision},
     join_secret::JoinSecrets,
@@ -72,7 +75,13 @@ pub struct ClusterState {
     /// The Kubernetes nodes of agents, by the digest of the agent token's secret until the agent joins, and then by
     /// its key digest.
     proven_nodes: OrdMap<Digest, Arc<ProvenNode>>,
+    /// The pod of each pod agent, by the agent's name.
+    proven_pods: OrdMap<Name, Arc<ProvenPod>>,
+    /// The number of pod agents in each Kubernetes namespace.
+    pod_agent_counts: TenantCounts<String>,
     agent_tokens: OrdMap<Digest, AgentToken>,
+    /// The pod of each unused agent token that admits a pod agent.
+    agent_token_pods: OrdMap<Digest, Arc<ProvenPod>>,
     /// The version of `agent_tokens` that was last scanned for expired tokens, and its earliest expiry.
     scanned_agent_tokens: Option<(OrdMap<Digest, AgentToken>, Timestamp)>,
     /// The feature level that each other datacenter or agent has reported.

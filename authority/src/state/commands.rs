@@ -168,6 +168,9 @@ impl State {
             Command::CreateAgentTokenForNode(token, node) => {
                 self.cluster.create_agent_token_for_node(change, &self.access, token, node)
             }
+            Command::CreateAgentTokenForPod(token, pod) => {
+                self.cluster.create_agent_token_for_pod(change, &self.access, token, pod)
+            }
             Command::AdmitAgent { secret, node, public_key } => self.admit_agent(change, secret, node, *public_key),
             Command::RemoveAgent { node, expected } => self.remove_agent(change, node, *expected),
             Command::RetireAgent { node, expected } => self.retire_agent(change, node, *expected),
@@ -329,6 +332,7 @@ impl State {
                 .decide_removal(change, &self.cluster, name, &RemovalDecision::Dismissed)
                 .map(|_| Outcome::Done),
             Command::RecordLogin(login) => self.access.record_login(change, &self.cluster, login),
+            Command::RecordPodLogin(login, agent) => self.access.record_pod_login(change, &self.cluster, login, agent),
             Command::ExtendLogins { evaluated, admitted } => {
                 Ok(self.access.extend_logins(change, &self.cluster, &self.roots, &self.revisions, *evaluated, admitted))
             }

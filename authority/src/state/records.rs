@@ -22,7 +22,7 @@ use crate::{
         secrets::TokenSecretKey,
     },
     acme::AcmeRecord,
-    agent::{Acknowledgement, Agent, AgentToken, ProvenNode},
+    agent::{Acknowledgement, Agent, AgentToken, ProvenNode, ProvenPod},
     ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
     catalog::{CatalogNode, PreparedQuery, StoredInstance},
     clock::ClusterClock,
@@ -271,6 +271,12 @@ pub enum StateRecord {
     /// A service instance. This record follows its node's record.
     Instance(Arc<StoredInstance>),
     Query(Arc<PreparedQuery>),
+    /// The pod to which the named agent is restricted.
+    ProvenPod(Name, Arc<ProvenPod>),
+    /// The pod of an unused agent token, by its secret's digest.
+    AgentTokenPod(Digest, Arc<ProvenPod>),
+    /// The pod agent whose removal deletes a login token.
+    LoginAgent(AccessorId, Name),
 }
 
 impl StateRecord {

@@ -15,16 +15,16 @@ use carrack_authority::{
 
 use crate::world::*;
 
-fn agent_token(secret: &str, node: &str, expires_at: Timestamp) -> AgentToken {
+pub(crate) fn agent_token(secret: &str, node: &str, expires_at: Timestamp) -> AgentToken {
     AgentToken { secret: digest(secret), node: name(node), expires_at, consumed: None, created: Revision(0) }
 }
 
-fn create_token(state: &mut State, secret: &str, node: &str) {
+pub(crate) fn create_token(state: &mut State, secret: &str, node: &str) {
     let token = Command::CreateAgentToken(agent_token(secret, node, START.plus(HOUR)));
     assert_eq!(propose(state, START, token), Outcome::Done);
 }
 
-fn join(state: &mut State, secret: &str, node: &str, key: &str) -> Result<Outcome, Rejection> {
+pub(crate) fn join(state: &mut State, secret: &str, node: &str, key: &str) -> Result<Outcome, Rejection> {
     let admit = Command::AdmitAgent { secret: digest(secret), node: name(node), public_key: digest(key) };
     propose(state, START, admit).into_result()
 }

@@ -169,4 +169,6 @@ command_kinds! {
     Command::RetireAgent { .. },
     Command::PutQuery { .. },
     Command::DeleteQuery { .. },
+    Command::CreateAgentTokenForPod(..),
+    Command::RecordPodLogin(..),
 }

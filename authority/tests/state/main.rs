@@ -37,6 +37,7 @@ mod own_issuers;
 mod partner_wait;
 mod paused_promotion;
 mod pins;
+mod pod_agents;
 mod promoted_compromise;
 mod promotion_limits;
 mod provider_credentials;

@@ -17,6 +17,7 @@ mod intentions;
 mod join_secrets;
 mod later;
 mod parties;
+mod pod_agents;
 mod pod_certificates;
 mod post_quantum;
 mod rotations;
@@ -296,6 +297,7 @@ fn commands() -> Vec<Command> {
     commands.extend(rotations::commands());
     commands.extend(later::commands());
     commands.extend(catalog::commands());
+    commands.extend(pod_agents::commands());
     commands
 }
 
@@ -544,6 +546,7 @@ fn records() -> Vec<StateRecord> {
     records.extend(rotations::records());
     records.extend(later::records());
     records.extend(catalog::records());
+    records.extend(pod_agents::records());
     records
 }
 
@@ -590,7 +593,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_match_the_golden_bytes_of_their_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 129, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 131, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -602,7 +605,7 @@ fn entry_matches_its_golden_bytes() {
 #[test]
 fn records_match_the_golden_bytes_of_their_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 101, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 104, "a new kind of record needs its golden bytes");
 }
 
 #[test]

@@ -17,6 +17,8 @@ impl Acl {
             logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
+            login_agents: _,
+            logins_by_agent: _,
             annotations: _,
             // The recovering server reseals this key.
             secret_key: _,
@@ -46,6 +48,8 @@ impl Acl {
             logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
+            login_agents: _,
+            logins_by_agent: _,
             annotations: _,
             secret_key: _,
             // Indexes.
@@ -76,6 +80,8 @@ impl Acl {
             logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
+            login_agents: _,
+            logins_by_agent: _,
             annotations: _,
             // Each datacenter has its own.
             bootstrapped: _,
@@ -106,6 +112,8 @@ impl Acl {
             logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
+            login_agents: _,
+            logins_by_agent: _,
             bootstrapped: _,
             annotations: _,
             secret_key: _,
@@ -134,6 +142,8 @@ impl Acl {
             logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
+            login_agents: _,
+            logins_by_agent: _,
             annotations: _,
             // These belong to the whole datacenter.
             bootstrapped: _,

@@ -31,6 +31,23 @@ impl AccessState {
         Ok(outcome)
     }
 
+    /// Fails if the agent has been removed since the login began, because the token would then outlive the pod.
+    pub(in crate::state) fn record_pod_login(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        new: &NewLogin,
+        agent: &Name,
+    ) -> Result<Outcome, Rejection> {
+        if cluster.pod_of_agent(agent).is_none() {
+            return Err(check::not_found(format!("pod agent `{agent}`")));
+        }
+
+        let outcome = self.record_login(change, cluster, new)?;
+        self.acl.add_login_agent(new.token.accessor, agent.clone());
+        Ok(outcome)
+    }
+
     /// Returns the logins whose extension waits for the leader, each with its auth method. The method is `None` if it
     /// no longer extends that token.
     pub fn due_logins(

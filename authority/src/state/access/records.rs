@@ -59,6 +59,10 @@ impl AccessState {
             acl.recorded_logins.iter().map(|(key, login)| StateRecord::Login(*key, login.clone())),
         );
         sections.add(Section::DueLogins, acl.due_logins.iter().copied().map(StateRecord::DueLogin));
+        sections.add(
+            Section::LoginAgents,
+            acl.login_agents.iter().map(|(accessor, agent)| StateRecord::LoginAgent(*accessor, agent.clone())),
+        );
         sections.add(Section::Acme, acl.acme.to_records().map(StateRecord::Acme));
     }
 
@@ -99,13 +103,18 @@ impl AccessState {
                 self.source_orders.insert(destination, sources),
             ),
             StateRecord::Flow(flow) => ensure_unique("a traffic record", self.flows.put(Arc::unwrap_or_clone(flow))),
-            StateRecord::Login(accessor, _) | StateRecord::DueLogin(accessor)
+            StateRecord::Login(accessor, _)
+            | StateRecord::LoginAgent(accessor, _)
+            | StateRecord::DueLogin(accessor)
                 if !self.acl.tokens.contains_key(&accessor) =>
             {
                 Err(contradiction("a login", "its token does not exist"))
             }
             StateRecord::Login(accessor, login) => {
                 ensure_unique("a login", self.acl.recorded_logins.insert(accessor, login))
+            }
+            StateRecord::LoginAgent(accessor, agent) => {
+                ensure_unique("a login's pod agent", self.acl.add_login_agent(accessor, agent))
             }
             StateRecord::DueLogin(accessor) => ensure_unique("a due login", self.acl.due_logins.insert(accessor)),
             StateRecord::Acme(AcmeRecord::Credential(credential)) if !self.acl.tokens.contains_key(&credential.id) => {

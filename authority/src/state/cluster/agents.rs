@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Maximum length of a Kubernetes node name, or of a service account with its namespace.
-const KUBERNETES_NAME_BYTES_MAX: usize = 320;
+pub(super) const KUBERNETES_NAME_BYTES_MAX: usize = 320;
 
 impl ClusterState {
     /// Returns all agents, ordered by name.
@@ -75,6 +75,10 @@ impl ClusterState {
         if self.agent(node).is_some() {
             return Ok(());
         }
+        self.check_agent_reserve()
+    }
+
+    pub(super) fn check_agent_reserve(&self) -> Result<(), Rejection> {
         let what = "agents (the rest are reserved for the tokens that operators create)";
         check::has_capacity(what, self.agents.len(), AGENTS_MAX - reserve(AGENTS_MAX))
     }
@@ -176,6 +180,7 @@ impl ClusterState {
         if former.is_none() {
             check::has_capacity("agents", self.agents.len(), AGENTS_MAX)?;
         }
+        self.check_pod_admission(node, self.agent_token_pods.get(secret))?;
 
         let mut token = token.clone();
         token.consumed = Some(public_key);
@@ -189,6 +194,9 @@ impl ClusterState {
         }
         if let Some(proven) = self.proven_nodes.remove(secret) {
             self.proven_nodes.insert(public_key, proven);
+        }
+        if let Some(pod) = self.agent_token_pods.remove(secret) {
+            self.restrict_to_pod(node.clone(), pod);
         }
 
         let created = former.map_or(change.revision(), |former| former.created);
@@ -214,6 +222,7 @@ impl ClusterState {
         for secret in expired {
             self.agent_tokens.remove(&secret);
             self.proven_nodes.remove(&secret);
+            self.agent_token_pods.remove(&secret);
             change.touch(WatchKey::AgentTokens);
         }
 
@@ -226,6 +235,7 @@ impl ClusterState {
         self.agent_keys.remove(&agent.public_key);
         self.proven_nodes.remove(&agent.public_key);
         self.readers.remove(&Reader::Agent(agent.public_key));
+        self.forget_pod_of_agent(change, &agent.node);
 
         change.touch(WatchKey::Agent(agent.public_key));
         change.touch(WatchKey::Agents);

@@ -22,6 +22,7 @@ impl ClusterState {
             join_tokens,
             join_token_creators,
             agent_tokens,
+            agent_token_pods,
             agent_keys,
             proven_nodes,
             // The datacenter keeps its identity and role, and cluster time continues from the backup.
@@ -39,6 +40,8 @@ impl ClusterState {
             join_secrets: _,
             // The agents and the other datacenters still exist.
             agents: _,
+            proven_pods: _,
+            pod_agent_counts: _,
             readers: _,
             // The next scan detects that the tokens have changed.
             scanned_agent_tokens: _,
@@ -53,6 +56,7 @@ impl ClusterState {
         join_tokens.clear();
         join_token_creators.clear();
         agent_tokens.clear();
+        agent_token_pods.clear();
         *proven_nodes = proven_nodes.clone().into_iter().filter(|(key, _)| agent_keys.contains_key(key)).collect();
     }
 
@@ -77,7 +81,10 @@ impl ClusterState {
             agents: _,
             agent_keys: _,
             proven_nodes: _,
+            proven_pods: _,
+            pod_agent_counts: _,
             agent_tokens: _,
+            agent_token_pods: _,
             scanned_agent_tokens: _,
             readers: _,
         } = self;
@@ -113,7 +120,10 @@ impl ClusterState {
             agents: _,
             agent_keys: _,
             proven_nodes: _,
+            proven_pods: _,
+            pod_agent_counts: _,
             agent_tokens: _,
+            agent_token_pods: _,
             scanned_agent_tokens: _,
         } = self;
 
@@ -146,7 +156,10 @@ impl ClusterState {
             agents: _,
             agent_keys: _,
             proven_nodes: _,
+            proven_pods: _,
+            pod_agent_counts: _,
             agent_tokens: _,
+            agent_token_pods: _,
             scanned_agent_tokens: _,
         } = self;
 
@@ -177,7 +190,10 @@ impl ClusterState {
             agents: _,
             agent_keys: _,
             proven_nodes: _,
+            proven_pods: _,
+            pod_agent_counts: _,
             agent_tokens: _,
+            agent_token_pods: _,
             scanned_agent_tokens: _,
             readers: _,
         } = self;

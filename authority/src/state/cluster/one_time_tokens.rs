@@ -47,6 +47,7 @@ impl ClusterState {
 
         if self.agent_tokens.remove(secret).is_some() {
             self.proven_nodes.remove(secret);
+            self.agent_token_pods.remove(secret);
             change.touch(WatchKey::AgentTokens);
         }
     }

@@ -7,7 +7,7 @@ use crate::{
     agent::LAGGING_NAMED_MAX,
     federation::Datacenter,
     id::FeatureLevel,
-    levels::{FIRST, READERS, TOKEN_DIGESTS, readers::Reader},
+    levels::{FIRST, POD_AGENTS, READERS, TOKEN_DIGESTS, readers::Reader},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{ApplyContext, FederationState, check},
@@ -16,7 +16,13 @@ use crate::{
 impl ClusterState {
     /// Returns the highest feature level that another datacenter or an agent has reported.
     pub fn level_of(&self, reader: &Reader) -> FeatureLevel {
-        self.readers.get(reader).copied().unwrap_or(FIRST)
+        let reported = self.readers.get(reader).copied().unwrap_or(FIRST);
+
+        match reader {
+            // No older release has pod agents. A pod must not be able to block a feature by reporting a lower level.
+            Reader::Agent(key) if self.proven_pod(key).is_some() => reported.max(POD_AGENTS),
+            _ => reported,
+        }
     }
 
     /// Returns whether this is the primary, and must send `datacenter` a token's digest instead of its secret.

@@ -36,13 +36,16 @@ impl ClusterState {
             join_secrets,
             agents,
             proven_nodes,
+            proven_pods,
             agent_tokens,
+            agent_token_pods,
             readers,
             // The header has these.
             now: _,
             next_node: _,
             // These are rebuilt from the other tables.
             agent_keys: _,
+            pod_agent_counts: _,
             scanned_agent_tokens: _,
         } = self;
 
@@ -72,6 +75,14 @@ impl ClusterState {
             Section::ProvenNodes,
             proven_nodes.iter().map(|(key, node)| StateRecord::ProvenNode(*key, node.clone())),
         );
+        sections.add(
+            Section::ProvenPods,
+            proven_pods.iter().map(|(agent, pod)| StateRecord::ProvenPod(agent.clone(), pod.clone())),
+        );
+        sections.add(
+            Section::AgentTokenPods,
+            agent_token_pods.iter().map(|(secret, pod)| StateRecord::AgentTokenPod(*secret, pod.clone())),
+        );
     }
 
     pub(in crate::state) fn load_head(&mut self, head: &StateHead) {
@@ -92,6 +103,16 @@ impl ClusterState {
                 ensure_unique("a join token", self.join_tokens.insert(token.secret, token))
             }
             StateRecord::ProvenNode(key, node) => ensure_unique("an agent's node", self.proven_nodes.insert(key, node)),
+            StateRecord::ProvenPod(agent, _) if !self.agents.contains_key(&agent) => {
+                Err(contradiction("an agent's pod", "the agent does not exist"))
+            }
+            StateRecord::ProvenPod(agent, pod) => ensure_unique("an agent's pod", self.restrict_to_pod(agent, pod)),
+            StateRecord::AgentTokenPod(secret, _) if !self.agent_tokens.contains_key(&secret) => {
+                Err(contradiction("an agent token's pod", "the token does not exist"))
+            }
+            StateRecord::AgentTokenPod(secret, pod) => {
+                ensure_unique("an agent token's pod", self.agent_token_pods.insert(secret, pod))
+            }
             StateRecord::Primary(primary) => {
                 ensure_unique("the name of the primary datacenter", self.primary.replace(primary))
             }

@@ -36,7 +36,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Removes an agent, but keeps its instances for the next agent with this node name.
+    /// Removes an agent. Unless it is a pod agent, its instances are kept for the next agent with this node name.
     pub(super) fn retire_agent(
         &mut self,
         change: &mut ApplyContext,
@@ -46,9 +46,16 @@ impl State {
         let Some(agent) = self.cluster.agent(node).cloned() else { return Ok(Outcome::Done) };
         check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
 
-        self.catalog.disconnect_node(change, node);
+        if self.cluster.pod_of_agent(node).is_some() {
+            self.release_pod_agent(change, node)?;
+            self.catalog.delete_node(change, node);
+            self.roots.remove_party(change, &PartyId::Agent(node.clone()));
+        } else {
+            self.catalog.disconnect_node(change, node);
+            self.retire_party_of_agent(change, node);
+        }
+
         self.revocation.remove_crl_subscribers_of(change, node);
-        self.retire_party_of_agent(change, node);
         self.cluster.delete_agent(change, &agent);
         Ok(Outcome::Done)
     }

@@ -5,8 +5,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     acl::AccessorId,
     id::{NodeId, Serial},
-    issuance::{Issuance, RELEASE_BATCH_MAX, ServedPod},
+    issuance::{Grant, Issuance, RELEASE_BATCH_MAX, ServedPod},
     outcome::{Outcome, Rejection},
+    spiffe::Name,
     state::{ApplyContext, State, check, issuance::leaves::OBJECT_NAME_BYTES_MAX},
     time::Timestamp,
     x509::leaf_name::LeafName,
@@ -39,7 +40,27 @@ impl State {
         leaves: &[Serial],
     ) -> Result<Outcome, Rejection> {
         check::at_most("logins or certificates in one release", logins.len().max(leaves.len()), RELEASE_BATCH_MAX)?;
+        self.release_all(change, logins, leaves)
+    }
 
+    /// Deletes a pod's login tokens and releases its leaves, including those from before its agent's latest join.
+    pub(super) fn release_pod_agent(&mut self, change: &mut ApplyContext, agent: &Name) -> Result<Outcome, Rejection> {
+        let logins = self.access.acl().logins_of_agent(agent);
+
+        let log = self.issuance.log();
+        let of_logins = logins.iter().flat_map(|accessor| log.for_grant(&Grant::Token(*accessor)));
+        let leaves: Vec<_> =
+            log.current_of_agent(agent).chain(of_logins).map(|record| record.issuance.serial).collect();
+
+        self.release_all(change, &logins, &leaves)
+    }
+
+    fn release_all(
+        &mut self,
+        change: &mut ApplyContext,
+        logins: &[AccessorId],
+        leaves: &[Serial],
+    ) -> Result<Outcome, Rejection> {
         for accessor in logins {
             if self.is_own_login(*accessor) {
                 self.access.delete_token(change, &self.cluster, *accessor)?;

@@ -20,8 +20,10 @@ impl State {
             | Command::Import(_)
             | Command::PutLoginToken { .. }
             | Command::RecordLogin(_)
+            | Command::RecordPodLogin(..)
             | Command::CreateAgentToken(_)
             | Command::CreateAgentTokenForNode(..)
+            | Command::CreateAgentTokenForPod(..)
             | Command::AdmitAgent { .. } => true,
             Command::PutToken { expected, .. }
             | Command::PutAnnotated { expected, .. }

@@ -76,6 +76,8 @@ impl State {
             | StateRecord::RemovedMember(_)
             | StateRecord::JoinToken(_)
             | StateRecord::ProvenNode(..)
+            | StateRecord::ProvenPod(..)
+            | StateRecord::AgentTokenPod(..)
             | StateRecord::Primary(_)
             | StateRecord::Agent(_)
             | StateRecord::AgentToken(_)
@@ -151,6 +153,7 @@ impl State {
             | StateRecord::SourceOrder(..)
             | StateRecord::Flow(_)
             | StateRecord::Login(..)
+            | StateRecord::LoginAgent(..)
             | StateRecord::DueLogin(_)
             | StateRecord::Acme(_) => self.access.load_record(record),
 

@@ -106,6 +106,9 @@ pub(in crate::state) enum Section {
     CatalogNodes,
     Instances,
     Queries,
+    ProvenPods,
+    AgentTokenPods,
+    LoginAgents,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -51,9 +51,11 @@ impl StateRecord {
             Self::Token(_) | Self::HiddenToken(_) | Self::JwtKey(_) | Self::FederatedBundle(_) => {
                 (true, true, false, Deletions)
             }
-            Self::LoginSubject(..) | Self::Login(..) | Self::DueLogin(_) | Self::Annotations(..) => {
-                (false, true, false, Deletions)
-            }
+            Self::LoginSubject(..)
+            | Self::Login(..)
+            | Self::LoginAgent(..)
+            | Self::DueLogin(_)
+            | Self::Annotations(..) => (false, true, false, Deletions),
             // Permissions. Handing back either a change or a deletion could grant access.
             Self::Policy(_) | Self::Role(_) | Self::Intention(_) | Self::ServiceNames(_) | Self::AssignedNames(_) => {
                 (true, true, true, Never)
@@ -106,6 +108,7 @@ impl StateRecord {
             | Self::Acme(_)
             | Self::Agent(_)
             | Self::ProvenNode(..)
+            | Self::ProvenPod(..)
             | Self::Issuance(_)
             | Self::NamesOfIssuance(..)
             | Self::LeafNames(..)
@@ -135,6 +138,7 @@ impl StateRecord {
             | Self::JoinToken(_)
             | Self::JoinTokenBy(..)
             | Self::AgentToken(_)
+            | Self::AgentTokenPod(..)
             | Self::FederationToken(_)
             | Self::StagedChunk(_) => (false, false, false, Never),
         };

@@ -4,19 +4,24 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, State,
-    agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode},
+    agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode, ProvenPod},
     crl::subscriber::SubscriberId,
     id::Revision,
-    levels::readers::Reader,
+    levels::{POD_AGENTS, readers::Reader},
     party::{PARTIES_PER_COMMAND_MAX, PartyCommand, PartyDisconnection, PartyId, PartyReport},
     time::Timestamp,
 };
 
 use super::Chooser;
-use crate::world::*;
+use crate::{agents::agent_token, pod_agents::pod, world::*};
 
 impl Chooser<'_> {
     pub(super) fn agent_command(&mut self, state: &State) -> Command {
+        let admits_pods = state.cluster().supports(POD_AGENTS) && state.access().logins().methods().next().is_some();
+        if admits_pods && self.once_in(2) {
+            return self.pod_agent_command(state);
+        }
+
         let number = self.below(3);
         let secret = digest(&format!("agent {number}"));
         let mut node = name(&format!("n{number}"));
@@ -44,6 +49,28 @@ impl Chooser<'_> {
             8..11 => self.party_command(state, PartyId::Agent(node)),
             _ => self.acknowledgement(state),
         }
+    }
+
+    /// Returns the next step of a pod: its agent's login and join, and then a workload's login or the agent's removal.
+    fn pod_agent_command(&mut self, state: &State) -> Command {
+        let node = name("pod-a");
+        if let Some(unused) = state.unused_tokens().find(|token| token.name == node) {
+            return Command::AdmitAgent { secret: unused.secret, node, public_key: digest(&self.fresh_label("key")) };
+        }
+
+        if let Some(agent) = state.cluster().agent(&node).filter(|_| !self.once_in(6)) {
+            return match self.login(state) {
+                Command::RecordLogin(login) => Command::RecordPodLogin(login, node),
+                _ => Command::RemoveAgent { node, expected: self.expected(Some(agent.modified)) },
+            };
+        }
+
+        let mut token = agent_token(&self.fresh_label("pod"), node.as_str(), self.now.plus(DAY));
+        self.spoil(&mut token.node, &[name("n1")]);
+        self.spoil(&mut token.expires_at, &[Timestamp(0)]);
+
+        let proven = ProvenPod { method: self.method_name(state), ..pod("shop", "a") };
+        Command::CreateAgentTokenForPod(token, Arc::new(proven))
     }
 
     fn party_command(&mut self, state: &State, agent: PartyId) -> Command {

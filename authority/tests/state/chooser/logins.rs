@@ -87,7 +87,7 @@ impl Chooser<'_> {
     }
 
     /// Creates a login token, with the command of any feature level.
-    fn login(&mut self, state: &State) -> Command {
+    pub(super) fn login(&mut self, state: &State) -> Command {
         let mut token = Token {
             auth_method: Some(self.method_name(state)),
             is_local: true,

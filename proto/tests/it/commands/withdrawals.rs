@@ -38,7 +38,7 @@ fn signature() -> CrossSignature {
     CrossSignature { root: ROOT, signed_by, signer_key, not_after, is_revoked: true, issuers: vec![issuer()] }
 }
 
-fn login() -> Login {
+pub(super) fn login() -> Login {
     let role = RoleId(Uuid::from_u128(9));
     let policy = PolicyId(Uuid::from_u128(10));
     let grants = [
