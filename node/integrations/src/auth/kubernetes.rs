@@ -40,7 +40,7 @@ use self::{
     account::Account,
     bodies::{ServiceAccount, Status, TokenReview, TokenReviewResponse},
     mesh::Meshes,
-    server::{ApiServer, post},
+    server::{ApiServer, ApiServerResponse, post},
     settings::{Settings, base_url},
 };
 use crate::auth::{endpoint::RemoteEndpoint, http_client::ApiClientFactory};
@@ -350,9 +350,24 @@ impl Reviewer {
         namespace: &str,
         name: &str,
     ) -> Result<Option<T>, KubernetesError> {
-        let path = format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
-        let response = self.server.download(&path, OBJECT_BYTES_MAX, &self.token, self.deadline).await?;
+        self.read_object(resource, &self.request_object(resource, namespace, name).await?)
+    }
 
+    async fn request_object(
+        &self,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<ApiServerResponse, KubernetesError> {
+        let path = format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
+        self.server.download(&path, OBJECT_BYTES_MAX, &self.token, self.deadline).await
+    }
+
+    fn read_object<T: DeserializeOwned>(
+        &self,
+        resource: &str,
+        response: &ApiServerResponse,
+    ) -> Result<Option<T>, KubernetesError> {
         if response.status == StatusCode::NOT_FOUND {
             // Make sure that the 404 comes from Kubernetes, and not from another server at this address.
             let status: Status = response.read("Kubernetes Status")?;

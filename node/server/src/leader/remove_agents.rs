@@ -7,6 +7,7 @@ use carrack_base::log;
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 
+use super::service_accounts::watches_pod_of;
 use crate::{
     context::ServerContext,
     reconciler::{Step, StepError, Task, TaskScope, propose},
@@ -46,6 +47,8 @@ impl Task for RemoveAgentsTask {
             }
 
             let overdue = state.roots().parties().all().filter_map(|party| match &party.id {
+                // Removing a pod agent deletes its instances and tokens, which a running pod still needs.
+                PartyId::Agent(name) if watches_pod_of(state, name) => None,
                 PartyId::Agent(name) if party.disconnected_for(now)? >= self.remove_after => {
                     state.cluster().agent(name)
                 }

@@ -1,6 +1,9 @@
 //! Deletes the tokens from Kubernetes logins when their service account is deleted. The leader continuously checks, in
 //! small batches, that the accounts still exist. It does the same for pods that logged in through their node's agent.
 //! When such a pod ends, the leader also releases its leaves, even if the pod no longer has a token.
+//! A pod with its own agent loses that agent, and with it its instances, tokens and leaves.
+
+mod pod_agents;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -12,6 +15,7 @@ use std::{
 use carrack_authority::{
     Command, State, WatchKey,
     acl::AccessorId,
+    agent::{Agent, ProvenPod},
     issuance::{RELEASE_BATCH_MAX, ServedPod},
     spiffe::Name,
 };
@@ -24,6 +28,7 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use tokio::time::Instant;
 
+use self::pod_agents::{PodSchedule, credential_of_login};
 use crate::{
     reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose},
     service::login::node_pods::attested_pod,
@@ -48,6 +53,8 @@ enum LoginSource {
     Account(Account),
     /// The pods on this Kubernetes node.
     Node(String),
+    /// A pod that has its own agent.
+    Pod(Arc<ProvenPod>),
 }
 
 impl fmt::Display for LoginSource {
@@ -55,6 +62,7 @@ impl fmt::Display for LoginSource {
         match self {
             Self::Account(account) => write!(f, "{}/{}", account.namespace, account.name),
             Self::Node(node) => write!(f, "the pods on {node}"),
+            Self::Pod(pod) => write!(f, "the pod {pod}"),
         }
     }
 }
@@ -64,6 +72,7 @@ impl fmt::Display for LoginSource {
 enum Credential {
     Token(AccessorId),
     Leaves(Arc<ServedPod>),
+    Agent(Arc<Agent>),
 }
 
 /// The credentials from the logins of one source through an auth method. Those of a node each have a pod.
@@ -85,6 +94,7 @@ struct Round {
     postponed: BTreeMap<Name, LoginSource>,
     /// The error of each account's latest check. It is kept across rounds.
     errors: BTreeMap<(Name, LoginSource), String>,
+    pod_schedule: PodSchedule,
 }
 
 impl Round {
@@ -134,7 +144,10 @@ impl ServiceAccountsTask {
             if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
                 return Err(delay);
             }
-            round.restart(accounts_with_logins(state));
+
+            let mut sources = accounts_with_logins(state);
+            sources.extend(round.pod_schedule.next_round(state));
+            round.restart(sources);
         }
 
         let count = round.remaining.len().min(BATCH_SIZE);
@@ -201,6 +214,13 @@ impl ServiceAccountsTask {
     fn cleanup_command(&self, credential: Credential) -> Command {
         match credential {
             Credential::Token(accessor) => Command::DeleteToken { accessor },
+            Credential::Agent(agent) => {
+                // The agent of a force-deleted pod may have joined again since the round began.
+                let applied = self.replica.state();
+                let rejoined =
+                    applied.state.cluster().agent(&agent.node).filter(|found| found.created == agent.created);
+                Command::RemoveAgent { node: agent.node.clone(), expected: rejoined.unwrap_or(&agent).modified }
+            }
             Credential::Leaves(pod) => {
                 let applied = self.replica.state();
                 let records = applied.state.issuance().log().for_pod(&pod).take(RELEASE_BATCH_MAX);
@@ -224,6 +244,13 @@ impl ServiceAccountsTask {
                 credentials.clear()
             }
             LoginSource::Account(_) => {}
+            LoginSource::Pod(pod) => {
+                // Kubernetes sets the end of a grace period by the wall clock, and cluster time can be ahead of that.
+                let now = self.replica.state().state.cluster().clock().to_wall_time(self.replica.cluster_time());
+                if !self.kubernetes.has_pod_terminated(settings, pod, now).await? {
+                    credentials.clear();
+                }
+            }
             LoginSource::Node(node) => {
                 let pods = logins.credentials.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
                 let now = self.replica.cluster_time();
@@ -288,7 +315,10 @@ fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
                 Account::from_description(&token.description).map(|account| (LoginSource::Account(account), None));
             let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));
             for (source, pod) in account.into_iter().chain(pod) {
-                by_source.entry((method.name.clone(), source)).or_default().push((Credential::Token(accessor), pod));
+                by_source
+                    .entry((method.name.clone(), source))
+                    .or_default()
+                    .push((credential_of_login(state, accessor), pod));
             }
         }
     }
@@ -301,6 +331,11 @@ fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
     }
 
     by_source.into_iter().map(|((method, source), credentials)| AccountLogins { method, source, credentials }).collect()
+}
+
+/// Returns whether this task removes an agent when its pod terminates.
+pub(super) fn watches_pod_of(state: &State, agent: &Name) -> bool {
+    state.cluster().pod_of_agent(agent).is_some_and(|pod| is_kubernetes(state, &pod.method))
 }
 
 fn is_kubernetes(state: &State, method: &Name) -> bool {

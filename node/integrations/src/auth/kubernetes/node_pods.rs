@@ -1,5 +1,5 @@
 //! Finds the pods of one node. Kubernetes cannot select a pod by its UID, so a cached list of the node's pods supplies the
-//! name. Every decision then uses a fresh read of that pod.
+//! name. Every decision then uses a fresh read of that pod. The pod of a pod agent is read without a list.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,8 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{spiffe::Name, time::Timestamp};
+use carrack_authority::{agent::ProvenPod, spiffe::Name, time::Timestamp};
+use reqwest::StatusCode;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -86,13 +87,16 @@ impl PodObject {
         PodKey { namespace: namespace.clone(), name: name.clone(), uid: uid.clone() }
     }
 
-    /// A finalizer or an unreachable node can keep a deleted pod's object after its grace period.
     fn is_running(&self, node: &str, now: Timestamp) -> bool {
+        self.spec.node_name == node && !self.has_terminated(now)
+    }
+
+    /// A finalizer or an unreachable node can keep a deleted pod's object after its grace period.
+    fn has_terminated(&self, now: Timestamp) -> bool {
         // Both are RFC 3339 times in UTC with whole seconds, so they sort as text.
         let now = now.floor_to_second().to_string();
-        self.spec.node_name == node
-            && !matches!(&*self.status.phase, "Succeeded" | "Failed")
-            && self.metadata.deletion_timestamp.as_ref().is_none_or(|end| *end > now)
+        matches!(&*self.status.phase, "Succeeded" | "Failed")
+            || self.metadata.deletion_timestamp.as_ref().is_some_and(|end| *end <= now)
     }
 }
 
@@ -157,6 +161,16 @@ impl Kubernetes {
         Ok(stopped)
     }
 
+    /// Returns whether a pod has been deleted or replaced, or has finished. This needs only `get` on the pod.
+    pub async fn has_pod_terminated(
+        &self,
+        settings: &Settings,
+        pod: &ProvenPod,
+        now: Timestamp,
+    ) -> Result<bool, KubernetesError> {
+        self.reviewer(&pod.method, settings).await?.has_pod_terminated(pod, now).await
+    }
+
     fn cached_list(&self, method: &Name, node: &str) -> Arc<tokio::sync::Mutex<CachedList>> {
         let mut lists = self.pod_lists.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (method.clone(), node.into());
@@ -200,12 +214,27 @@ impl Reviewer {
         node: &str,
         now: Timestamp,
     ) -> Result<Option<PodObject>, KubernetesError> {
-        if !is_namespace(&key.namespace) || !is_object_name(&key.name) {
-            return Err(KubernetesError::Unavailable("the API server returned an invalid pod name".into()));
-        }
+        check_pod_name(&key.namespace, &key.name)?;
 
         let pod = self.get::<PodObject>("pods", &key.namespace, &key.name).await?;
         Ok(pod.filter(|pod| pod.metadata.uid == key.uid && pod.is_running(node, now)))
+    }
+
+    async fn has_pod_terminated(&self, pod: &ProvenPod, now: Timestamp) -> Result<bool, KubernetesError> {
+        let ProvenPod { namespace, name, uid, .. } = pod;
+        check_pod_name(namespace, name)?;
+
+        let _permit = self.server.acquire_permit(self.deadline).await?;
+        let response = self.request_object("pods", namespace, name).await?;
+        if response.status == StatusCode::FORBIDDEN {
+            return Err(KubernetesError::ReviewerToken(format!(
+                "its service account may not get pods in the namespace {namespace}; grant that permission, which the \
+                 Helm chart does for injector.namespaces. If the pods no longer exist, run `carrack agent remove`"
+            )));
+        }
+
+        let found = self.read_object::<PodObject>("pods", &response)?;
+        Ok(found.is_none_or(|found| found.metadata.uid != *uid || found.has_terminated(now)))
     }
 
     /// With `resourceVersion=0`, the API server uses its cache, which has an index by node, instead of scanning etcd.
@@ -219,6 +248,15 @@ impl Reviewer {
     }
 }
 
+/// Both names become part of a URL path.
+fn check_pod_name(namespace: &str, name: &str) -> Result<(), KubernetesError> {
+    if is_namespace(namespace) && is_object_name(name) {
+        Ok(())
+    } else {
+        Err(KubernetesError::Unavailable("the API server returned an invalid pod name".into()))
+    }
+}
+
 fn timed_out() -> KubernetesError {
     KubernetesError::Unavailable("the request timed out".into())
 }
@@ -229,7 +267,7 @@ mod tests {
 
     use carrack_base::system::SystemEntropy;
     use futures::future::{BoxFuture, FutureExt, ready};
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::auth::{
@@ -262,12 +300,62 @@ mod tests {
         }
     }
 
+    /// An API server that responds to every request with this status and body.
+    #[derive(Clone)]
+    struct FixedResponse(u16, Value);
+
+    impl ApiClientFactory for FixedResponse {
+        fn client(&self, _: &str, _: Option<&str>, _: Duration) -> Result<Box<dyn ApiClient>, EndpointError> {
+            Ok(Box::new(self.clone()))
+        }
+    }
+
+    impl ApiClient for FixedResponse {
+        fn send<'a>(
+            &'a self,
+            _: &'a str,
+            _: KubeApiRequest,
+            _: &'a str,
+        ) -> BoxFuture<'a, Result<KubeApiResponse, RequestError>> {
+            ready(Ok(KubeApiResponse { status: self.0, body: self.1.to_string().into() })).boxed()
+        }
+    }
+
+    fn reviewer(factory: &dyn ApiClientFactory) -> Reviewer {
+        let remote = RemoteEndpoint { url: "https://localhost".into(), ca: None };
+        let server = ApiServer::new(factory, &remote, Arc::new(SystemEntropy)).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(10);
+        Reviewer { server: Arc::new(server), token: Arc::default(), deadline }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_has_terminated_only_if_the_api_server_confirms_it() {
+        let method = Name::parse("auth method", "k8s").unwrap();
+        let pod = ProvenPod { method, namespace: "shop".into(), name: "web".into(), uid: "u".into() };
+        let object = |uid: &str, phase: &str| {
+            let metadata = json!({ "namespace": "shop", "name": "web", "uid": uid });
+            json!({ "metadata": metadata, "spec": {}, "status": { "phase": phase } })
+        };
+
+        for (status, body, expected) in [
+            (200, object("u", "Running"), Some(false)),
+            (200, object("u", "Unknown"), Some(false)),
+            (200, object("u", "Succeeded"), Some(true)),
+            (200, object("successor", "Running"), Some(true)),
+            (404, json!({ "reason": "NotFound", "details": { "kind": "pods" } }), Some(true)),
+            (200, json!({}), None),
+            (403, json!({}), None),
+            (404, json!({}), None),
+            (503, json!({}), None),
+        ] {
+            let reviewer = reviewer(&FixedResponse(status, body.clone()));
+            assert_eq!(reviewer.has_pod_terminated(&pod, Timestamp::EPOCH).await.ok(), expected, "{status} {body}");
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_throttled_pod_list_is_retried() {
-        let remote = RemoteEndpoint { url: "https://localhost".into(), ca: None };
-        let server = ApiServer::new(&ThrottlingServer::default(), &remote, Arc::new(SystemEntropy)).unwrap();
-        let deadline = Instant::now() + Duration::from_secs(10);
-        let reviewer = Reviewer { server: Arc::new(server), token: Arc::default(), deadline };
+        let reviewer = reviewer(&ThrottlingServer::default());
 
         assert_eq!(reviewer.list_pods("n1").await.map(|pods| pods.len()), Ok(0));
     }
