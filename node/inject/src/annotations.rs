@@ -1,0 +1,173 @@
+//! Consul's pod annotations. The kubelet expands `$(NAME)` in arguments, so only parsed values may reach a container.
+
+mod upstream;
+
+use std::num::NonZeroU16;
+
+use serde_json::{Value, json};
+
+pub(crate) use self::upstream::{UPSTREAM_HOST, UPSTREAMS_MAX, Upstream};
+use crate::{
+    InjectError, Injection, Settings,
+    error::excerpt,
+    field::Field,
+    resources::{Allocation, AllocationError, QuantityInput, Resources},
+    service_name::ServiceArgument,
+};
+
+pub(crate) const PREFIX: &str = "consul.hashicorp.com/";
+pub(crate) const INJECT: &str = "connect-inject";
+pub(crate) const STATUS: &str = "connect-inject-status";
+pub(crate) const SERVICE: &str = "connect-service";
+pub(crate) const SERVICE_PORT: &str = "connect-service-port";
+pub(crate) const UPSTREAMS: &str = "connect-service-upstreams";
+pub(crate) const TRANSPARENT_PROXY: &str = "transparent-proxy";
+pub(crate) const CPU_REQUEST: &str = "sidecar-proxy-cpu-request";
+pub(crate) const CPU_LIMIT: &str = "sidecar-proxy-cpu-limit";
+pub(crate) const MEMORY_REQUEST: &str = "sidecar-proxy-memory-request";
+pub(crate) const MEMORY_LIMIT: &str = "sidecar-proxy-memory-limit";
+const SUPPORTED: [&str; 10] = [
+    INJECT,
+    STATUS,
+    SERVICE,
+    SERVICE_PORT,
+    UPSTREAMS,
+    TRANSPARENT_PROXY,
+    CPU_REQUEST,
+    CPU_LIMIT,
+    MEMORY_REQUEST,
+    MEMORY_LIMIT,
+];
+
+/// The full name of the annotation that passes the configured CA certificates to the agent.
+pub(crate) const SERVER_CA_KEY: &str = "carrack.internal/server-ca";
+/// Consul's injector skips a pod with any status, and its endpoints controller registers only the status `injected`.
+const INJECTED_STATUS: &str = "carrack";
+
+const BOOLEAN_FORM: &str = "\"true\" or \"false\"";
+const SERVICE_FORM: &str = "one service as NAME[.NAMESPACE], such as web";
+pub(crate) const PORT_FORM: &str =
+    "one port: a number from 1 to 65535, or the name of a port that a container declares";
+
+/// The validated annotations of a pod that requests injection.
+pub(crate) struct Annotations {
+    pub(crate) service: Option<ServiceArgument>,
+    pub(crate) port: Option<PortSelector>,
+    pub(crate) upstreams: Vec<Upstream>,
+    pub(crate) proxy_resources: Resources,
+}
+
+pub(crate) enum PortSelector {
+    Number(u16),
+    /// Any other text. It is valid only if a container has a port with this name.
+    Name(String),
+}
+
+impl Annotations {
+    pub(crate) fn parse(map: &Field<'_>, settings: &Settings) -> Result<Self, InjectError> {
+        if let Some(text) = read(map, TRANSPARENT_PROXY)
+            && parse_boolean(TRANSPARENT_PROXY, &text)?
+        {
+            return Err(InjectError::TransparentProxy);
+        }
+
+        let parse_service = |text: String| {
+            let service = settings.service_name.resolve(&text);
+            service.ok_or_else(|| InjectError::invalid_annotation(SERVICE, &text, SERVICE_FORM))
+        };
+
+        Ok(Self {
+            service: read(map, SERVICE).map(parse_service).transpose()?,
+            port: read(map, SERVICE_PORT).map(PortSelector::from),
+            upstreams: Upstream::parse_list(&read(map, UPSTREAMS).unwrap_or_default(), &settings.service_name)?,
+            proxy_resources: Resources {
+                cpu: parse_allocation(map, &settings.resources.cpu, CPU_REQUEST, CPU_LIMIT)?,
+                memory: parse_allocation(map, &settings.resources.memory, MEMORY_REQUEST, MEMORY_LIMIT)?,
+            },
+        })
+    }
+}
+
+impl From<String> for PortSelector {
+    fn from(text: String) -> Self {
+        parse_port(&text).map_or(Self::Name(text), Self::Number)
+    }
+}
+
+/// Returns whether the pod enables injection, and is not injected yet.
+pub(crate) fn requests_injection(map: &Field<'_>) -> Result<bool, InjectError> {
+    if map.value.get(full_name(INJECT)).is_none() || read(map, STATUS).is_some() {
+        return Ok(false);
+    }
+
+    // An empty value is refused, so that an unset template variable cannot leave a pod outside of the mesh.
+    parse_boolean(INJECT, &read(map, INJECT).unwrap_or_default())
+}
+
+/// Adds the injector's own annotations, and quotes the values that the API server would reject as non-strings.
+pub(crate) fn mark_injected(map: &Field<'_>, settings: &Settings, injection: &mut Injection) {
+    for field in SUPPORTED.map(|name| map.member(&full_name(name))) {
+        if field.value.is_boolean() || field.value.is_number() {
+            injection.set(&field, json!(field.value.to_string()));
+        }
+    }
+
+    injection.set(&map.member(&full_name(STATUS)), json!(INJECTED_STATUS));
+    if let Some(ca_pem) = &settings.ca_pem {
+        injection.set(&map.member(SERVER_CA_KEY), json!(ca_pem));
+    }
+}
+
+pub(crate) fn warn_about_unsupported(map: &Field<'_>, injection: &mut Injection) {
+    let keys = map.value.as_object().into_iter().flat_map(|members| members.keys());
+    let consul_names = keys.filter_map(|key| key.strip_prefix(PREFIX));
+
+    for name in consul_names.filter(|name| !SUPPORTED.contains(name)) {
+        injection.warn(format!("carrack ignores the annotation {PREFIX}{}", excerpt(name)));
+    }
+}
+
+pub(crate) fn full_name(name: &str) -> String {
+    format!("{PREFIX}{name}")
+}
+
+/// Returns an annotation's trimmed text, unless it is empty. In a file, the value can have any type. The JSON text of a
+/// list or an object is invalid for every annotation.
+fn read(map: &Field<'_>, name: &str) -> Option<String> {
+    match &map.value[full_name(name)] {
+        Value::Null => None,
+        Value::String(text) => Some(text.trim()).filter(|text| !text.is_empty()).map(String::from),
+        other => Some(other.to_string()),
+    }
+}
+
+/// Accepts the same spellings as Go's `strconv.ParseBool`, which Consul uses.
+fn parse_boolean(name: &'static str, text: &str) -> Result<bool, InjectError> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+        _ => Err(InjectError::invalid_annotation(name, text, BOOLEAN_FORM)),
+    }
+}
+
+fn parse_port(text: &str) -> Option<u16> {
+    text.parse().ok().map(NonZeroU16::get)
+}
+
+fn parse_allocation(
+    map: &Field<'_>,
+    inherited: &Allocation,
+    request_name: &'static str,
+    limit_name: &'static str,
+) -> Result<Allocation, InjectError> {
+    let quantity = |name| QuantityInput { name, text: read(map, name) };
+
+    inherited.with_overrides(&quantity(request_name), &quantity(limit_name)).map_err(|error| match error {
+        AllocationError::InvalidQuantity { name, text, expected } => {
+            InjectError::invalid_annotation(name, &text, expected)
+        }
+        AllocationError::RequestAboveLimit { name, request, limit_name, limit } => {
+            InjectError::RequestAboveLimit { name, request, limit_name, limit }
+        }
+    })
+}

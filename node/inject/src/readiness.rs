@@ -1,0 +1,108 @@
+//! Converts the application's readiness probe to the proxy's health check.
+
+use serde_json::Value;
+
+use crate::{Injection, pod::Container, ports::ServicePort};
+
+/// The limit of `carrack proxy --check`.
+const URL_BYTES_MAX: usize = 2048;
+/// The punctuation that stays unescaped in a path or query.
+const URL_PUNCTUATION: &[u8] = b"-._~!$&'()*+,;=:@/?[]";
+
+/// An HTTP check that requests the same resource as the kubelet.
+pub(crate) struct HttpCheck {
+    url: String,
+}
+
+/// The reason why the proxy cannot run a probe.
+#[derive(Debug, thiserror::Error)]
+enum UnsupportedProbe {
+    #[error("is not an httpGet probe")]
+    NotHttp,
+    #[error("uses HTTPS")]
+    Https,
+    #[error("sets headers")]
+    Headers,
+    #[error("sets a host")]
+    Host,
+    #[error("has an unknown port")]
+    UnknownPort,
+    #[error("has a URL of more than {URL_BYTES_MAX} bytes")]
+    TooLong,
+}
+
+impl HttpCheck {
+    /// Returns `None` if the proxy must use its default, a TCP check of the service's port.
+    pub(crate) fn from_readiness_probe(port: ServicePort<'_>, injection: &mut Injection) -> Option<Self> {
+        let ServicePort { number, container } = port;
+        let probe = &container.field.value["readinessProbe"];
+        if probe.is_null() || container.probe_port(&probe["tcpSocket"]) == Some(number) {
+            return None;
+        }
+
+        match Self::from_action(&probe["httpGet"], container) {
+            Ok(check) => Some(check),
+            Err(reason) => {
+                injection.warn(format!(
+                    "the readiness probe of the container `{}` {reason}, so the mesh checks only that port {number} \
+                     accepts connections",
+                    container.name
+                ));
+                None
+            }
+        }
+    }
+
+    fn from_action(action: &Value, container: &Container<'_>) -> Result<Self, UnsupportedProbe> {
+        let text = |key: &str| action[key].as_str().unwrap_or_default();
+        let path = text("path");
+        let has_host_in_path = ["//", "http://", "https://"].iter().any(|prefix| path.starts_with(prefix));
+
+        if !action.is_object() {
+            return Err(UnsupportedProbe::NotHttp);
+        }
+        if text("scheme").eq_ignore_ascii_case("HTTPS") {
+            return Err(UnsupportedProbe::Https);
+        }
+        if action["httpHeaders"].as_array().is_some_and(|headers| !headers.is_empty()) {
+            return Err(UnsupportedProbe::Headers);
+        }
+        // The kubelet connects from the node, so even a loopback host is outside of the pod.
+        if !text("host").is_empty() || has_host_in_path {
+            return Err(UnsupportedProbe::Host);
+        }
+
+        let port = container.probe_port(action).ok_or(UnsupportedProbe::UnknownPort)?;
+        let relative_path = path.strip_prefix('/').unwrap_or(path);
+        let url = format!("http://localhost:{port}/{}", percent_encode(relative_path));
+        if url.len() > URL_BYTES_MAX {
+            return Err(UnsupportedProbe::TooLong);
+        }
+
+        Ok(Self { url })
+    }
+
+    /// Returns the URL as a container argument. The kubelet expands `$(NAME)` in arguments, but not in a probe's path.
+    pub(crate) fn to_argument(&self) -> String {
+        self.url.replace('$', "$$")
+    }
+}
+
+/// Encodes a path and query, keeps its valid escapes, and drops its fragment. Stops after [`URL_BYTES_MAX`] bytes.
+fn percent_encode(path: &str) -> String {
+    let bytes = path.as_bytes();
+    let mut encoded = String::new();
+
+    for (index, byte) in bytes.iter().take(URL_BYTES_MAX).take_while(|byte| **byte != b'#').enumerate() {
+        let starts_escape =
+            matches!(bytes[index..], [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
+
+        if starts_escape || byte.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(byte) {
+            encoded.push(char::from(*byte));
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+
+    encoded
+}

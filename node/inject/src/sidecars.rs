@@ -1,0 +1,243 @@
+//! The two native sidecar containers, and their volumes.
+
+use serde_json::{Value, json};
+
+use crate::{
+    InjectError, Injection, Settings,
+    annotations::{Annotations, SERVER_CA_KEY},
+    pod::Pod,
+    ports::ServicePort,
+    readiness::HttpCheck,
+};
+
+const AGENT: &str = "carrack-agent";
+const PROXY: &str = "carrack-proxy";
+
+/// The same port as in Consul, so that existing NetworkPolicies keep working.
+const INBOUND_PORT: u16 = 20000;
+const PROXY_METRICS_PORT: u16 = 20200;
+const AGENT_METRICS_PORT: u16 = 20201;
+pub(crate) const RESERVED_PORTS: [(u16, &str); 3] =
+    [(INBOUND_PORT, PROXY), (PROXY_METRICS_PORT, PROXY), (AGENT_METRICS_PORT, AGENT)];
+
+const SOCKET_VOLUME: &str = "carrack-socket";
+const DATA_VOLUME: &str = "carrack-agent-data";
+const TOKEN_VOLUME: &str = "carrack-agent-token";
+const CA_VOLUME: &str = "carrack-agent-ca";
+const VOLUMES: [&str; 4] = [SOCKET_VOLUME, DATA_VOLUME, TOKEN_VOLUME, CA_VOLUME];
+
+pub(crate) const SOCKET_DIRECTORY: &str = "/run/carrack";
+pub(crate) const SOCKET_PATH: &str = "/run/carrack/agent.sock";
+const DATA_DIRECTORY: &str = "/var/lib/carrack-agent";
+const TOKEN_DIRECTORY: &str = "/var/run/secrets/carrack";
+const TOKEN_FILE: &str = "token";
+const CA_DIRECTORY: &str = "/etc/carrack/server-ca";
+const CA_FILE: &str = "server-ca.pem";
+const CA_CONFIG_MAP: &str = "carrack-server-ca";
+
+pub(crate) const NAMESPACE_VARIABLE: &str = "POD_NAMESPACE";
+const IP_VARIABLE: &str = "POD_IP";
+
+const IMAGE_BINARY: &str = "/usr/bin/carrack";
+const IMAGE_USER: u32 = 65532;
+const TOKEN_TTL_SECONDS: u32 = 3600;
+/// The proxy would otherwise start one thread for each of the node's cores.
+const PROXY_THREADS: u32 = 2;
+
+/// Kubernetes' shortest period. The next container starts only after a probe has succeeded.
+const STARTUP_PERIOD_SECONDS: u32 = 1;
+/// An overloaded node can exceed the default of 1 s on every attempt.
+const STARTUP_TIMEOUT_SECONDS: u32 = 10;
+/// Outlasts the 5 minutes for which the agent retries its login, so that the agent exits with its own error.
+const STARTUP_FAILURES_MAX: u32 = 600;
+
+/// The validated inputs of a pod's sidecars.
+pub(crate) struct Sidecars<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) pod: &'a Pod<'a>,
+    pub(crate) annotations: &'a Annotations,
+    pub(crate) service_port: Option<ServicePort<'a>>,
+    pub(crate) check: Option<HttpCheck>,
+}
+
+/// Refuses a pod that cannot run the sidecars, or that already uses their names.
+pub(crate) fn check_compatibility(pod: &Pod<'_>) -> Result<(), InjectError> {
+    let spec = pod.spec.value;
+    if spec["hostNetwork"] == true {
+        return Err(InjectError::HostNetwork);
+    }
+    if spec["os"]["name"] == "windows" || spec["nodeSelector"]["kubernetes.io/os"] == "windows" {
+        return Err(InjectError::Windows);
+    }
+
+    let mut container_names = pod.containers.iter().map(|container| container.name.as_str());
+    if let Some(name) = container_names.find(|name| [AGENT, PROXY].contains(name)) {
+        return Err(InjectError::NameCollision { kind: "container", name: name.into() });
+    }
+
+    let volume_names = pod.spec.member("volumes").item_strings("name")?;
+    if let Some(name) = volume_names.into_iter().find(|name| VOLUMES.contains(name)) {
+        return Err(InjectError::NameCollision { kind: "volume", name: name.into() });
+    }
+
+    Ok(())
+}
+
+impl Sidecars<'_> {
+    pub(crate) fn add_to(&self, injection: &mut Injection) {
+        let mut containers = vec![self.agent()];
+        if self.service_port.is_some() || !self.annotations.upstreams.is_empty() {
+            containers.push(self.proxy());
+        } else {
+            injection.warn("the pod has neither a service port nor upstreams, so it gets an agent but no proxy".into());
+        }
+
+        injection.prepend(&self.pod.spec.member("initContainers"), containers);
+        injection.append(&self.pod.spec.member("volumes"), self.volumes());
+    }
+
+    fn agent(&self) -> Value {
+        let mut agent = self.base_container(AGENT);
+        agent["resources"] = self.settings.resources.to_json();
+        agent["ports"] = json!([{"name": AGENT, "containerPort": AGENT_METRICS_PORT}]);
+        agent["startupProbe"] = startup_probe("/readyz", AGENT_METRICS_PORT);
+
+        agent["args"] = json!([
+            "agent",
+            "--sidecar",
+            format!("--login={}", self.settings.auth_method),
+            format!("--bearer-token-file={TOKEN_DIRECTORY}/{TOKEN_FILE}"),
+            format!("--http-addr={}", self.settings.server_url),
+            format!("--cacert={CA_DIRECTORY}/{CA_FILE}"),
+            // Root owns the volume, so only a subdirectory can be private.
+            format!("--data-dir={DATA_DIRECTORY}/data"),
+            format!("--advertise-address=$({IP_VARIABLE})"),
+            format!("--listen-metrics=[::]:{AGENT_METRICS_PORT}"),
+        ]);
+
+        agent["volumeMounts"] = json!([
+            {"name": SOCKET_VOLUME, "mountPath": SOCKET_DIRECTORY},
+            {"name": DATA_VOLUME, "mountPath": DATA_DIRECTORY},
+            {"name": TOKEN_VOLUME, "mountPath": TOKEN_DIRECTORY, "readOnly": true},
+            {"name": CA_VOLUME, "mountPath": CA_DIRECTORY, "readOnly": true},
+        ]);
+
+        agent
+    }
+
+    fn proxy(&self) -> Value {
+        let mut proxy = self.base_container(PROXY);
+        proxy["args"] = self.proxy_arguments().into();
+        proxy["resources"] = self.annotations.proxy_resources.to_json();
+        proxy["volumeMounts"] = json!([read_only_socket_mount()]);
+        // /readyz would deadlock: it waits for the application, which starts only after this probe succeeds.
+        proxy["startupProbe"] = startup_probe("/startupz", PROXY_METRICS_PORT);
+
+        let mut ports = vec![json!({"name": PROXY, "containerPort": PROXY_METRICS_PORT})];
+        if self.service_port.is_some() {
+            ports.push(json!({"name": "carrack-mtls", "containerPort": INBOUND_PORT}));
+
+            // A sidecar receives SIGTERM only after the application exits, but its hook runs immediately.
+            let command = json!([IMAGE_BINARY, "proxy", "--deregister", format!("--socket={SOCKET_PATH}")]);
+            proxy["lifecycle"] = json!({"preStop": {"exec": {"command": command}}});
+        }
+        proxy["ports"] = ports.into();
+
+        proxy
+    }
+
+    fn proxy_arguments(&self) -> Vec<String> {
+        let mut arguments = vec![
+            "proxy".into(),
+            format!("--socket={SOCKET_PATH}"),
+            format!("--threads={PROXY_THREADS}"),
+            format!("--listen-metrics=[::]:{PROXY_METRICS_PORT}"),
+        ];
+        if let Some(service) = &self.annotations.service {
+            arguments.push(format!("--service={}", service.as_str()));
+        }
+
+        if let Some(port) = self.service_port {
+            arguments.extend([
+                format!("--listen=[::]:{INBOUND_PORT}"),
+                format!("--to=localhost:{}", port.number),
+                "--register".into(),
+                format!("--register-address=$({IP_VARIABLE})"),
+            ]);
+        }
+        if let Some(check) = &self.check {
+            arguments.extend([format!("--check={}", check.to_argument()), "--check-allow-redirects".into()]);
+        }
+
+        for upstream in &self.annotations.upstreams {
+            arguments.push(format!("--upstream={}", upstream.to_argument()));
+        }
+        arguments
+    }
+
+    /// Returns the fields that both sidecars share. There is no readiness probe, so a server outage leaves pods ready.
+    fn base_container(&self, name: &str) -> Value {
+        let mut container = json!({
+            "name": name,
+            "image": self.settings.image,
+            "restartPolicy": "Always",
+            // Only the image's user can enter the default working directory.
+            "workingDir": "/",
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "env": [
+                {"name": IP_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
+                {"name": NAMESPACE_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}},
+            ],
+            "securityContext": {
+                "allowPrivilegeEscalation": false,
+                "capabilities": {"drop": ["ALL"]},
+                "readOnlyRootFilesystem": true,
+                "runAsNonRoot": true,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+        });
+
+        if let Some(policy) = &self.settings.image_pull_policy {
+            container["imagePullPolicy"] = json!(policy);
+        }
+
+        // Any other user is inherited, because a cluster may restrict each namespace to a range of user IDs.
+        if self.pod.spec.value["securityContext"]["runAsUser"] == 0 {
+            container["securityContext"]["runAsUser"] = json!(IMAGE_USER);
+        }
+
+        container
+    }
+
+    fn volumes(&self) -> Vec<Value> {
+        let token = json!({"serviceAccountToken": {"path": TOKEN_FILE, "expirationSeconds": TOKEN_TTL_SECONDS}});
+
+        let ca_volume = if self.settings.ca_pem.is_some() {
+            let source = json!({"fieldPath": format!("metadata.annotations['{SERVER_CA_KEY}']")});
+            json!({"name": CA_VOLUME, "downwardAPI": {"items": [{"path": CA_FILE, "fieldRef": source}]}})
+        } else {
+            json!({"name": CA_VOLUME, "configMap": {"name": CA_CONFIG_MAP}})
+        };
+
+        // Memory keeps the agent's key off the node's disk, and its syncs out of the pod's startup time.
+        vec![
+            json!({"name": SOCKET_VOLUME, "emptyDir": {"medium": "Memory"}}),
+            json!({"name": DATA_VOLUME, "emptyDir": {"medium": "Memory"}}),
+            json!({"name": TOKEN_VOLUME, "projected": {"sources": [token]}}),
+            ca_volume,
+        ]
+    }
+}
+
+pub(crate) fn read_only_socket_mount() -> Value {
+    json!({"name": SOCKET_VOLUME, "mountPath": SOCKET_DIRECTORY, "readOnly": true})
+}
+
+fn startup_probe(path: &str, port: u16) -> Value {
+    json!({
+        "httpGet": {"path": path, "port": port},
+        "periodSeconds": STARTUP_PERIOD_SECONDS,
+        "timeoutSeconds": STARTUP_TIMEOUT_SECONDS,
+        "failureThreshold": STARTUP_FAILURES_MAX,
+    })
+}
