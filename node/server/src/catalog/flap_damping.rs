@@ -98,7 +98,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repeated_changes_share_a_rate_up_to_the_maximum_delay() {
         let damping = FlapDamping::default();
-        assert_eq!(change_all(&damping), []);
+        assert!(change_all(&damping).is_empty());
 
         let delays = change_all(&damping);
         assert_eq!(delays[..2], [RESPONSE_INTERVAL, 2 * RESPONSE_INTERVAL]);
