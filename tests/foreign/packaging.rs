@@ -40,13 +40,23 @@ fn the_debian_package_and_the_tarball_install_and_issue_a_certificate() {
 #[test]
 #[ignore = "run by .ci/full packaging"]
 fn the_helm_charts_pods_form_a_datacenter_and_survive_lost_volumes() {
+    run_with_api_server("test_helm.py");
+}
+
+#[test]
+#[ignore = "run by .ci/full packaging"]
+fn the_admission_webhook_injects_pods_of_a_real_api_server() {
+    run_with_api_server("test_webhook.py");
+}
+
+fn run_with_api_server(script: &str) {
     let programs = [
         ("helm", HELM),
         ("kubectl", apiserver::CLIENT),
         ("kube-apiserver", apiserver::SERVER),
         ("etcd", apiserver::ETCD),
     ];
-    run("test_helm.py", &["--net"], &programs);
+    run(script, &["--net"], &programs);
 }
 
 #[test]
