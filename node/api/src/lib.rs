@@ -10,11 +10,13 @@
 //! - [`wan`] serves the servers of other datacenters.
 //! - [`socket`] is the agent's Unix socket, with the SPIFFE Workload API and Envoy's SDS and external authorization.
 //! - [`mesh_ca`] issues certificates to Istio and Linkerd proxies.
+//! - [`injection`] is the Kubernetes admission webhook that adds sidecars to pods.
 
 mod acme;
 mod audited_rpc;
 pub mod grpc;
 pub mod http;
+pub mod injection;
 pub mod mesh_ca;
 mod rpcs;
 pub mod socket;

@@ -14,7 +14,10 @@ use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_ports::{WallClock, error_chain::format_chain};
 use carrack_server::{enroll::join_secret::JoinSecret, key_encryption::check_settings};
 
-use crate::initial_setup::{read_auth, read_management_token};
+use crate::{
+    initial_setup::{read_auth, read_management_token},
+    injection,
+};
 
 /// Returns one message for each file that the server needs and cannot use. A server that has joined its datacenter does
 /// not need the files for the formation.
@@ -25,6 +28,8 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
         let loaded = ServerIdentity::default().load_files(files, SystemClock.now()).await;
         problems.extend(loaded.err().map(|error| format_chain(&error)));
     }
+
+    problems.extend(injection::load_settings(config).await.err().map(|error| format_chain(&error)));
 
     let encryption = &config.key_encryption;
     problems.extend(check_settings(encryption, &config.data_dir).await.err().map(|error| format_chain(&error)));

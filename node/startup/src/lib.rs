@@ -12,6 +12,7 @@ mod formation;
 mod gateway;
 mod identity;
 mod initial_setup;
+mod injection;
 mod key_store;
 mod listeners;
 mod monitoring_server;

@@ -3,7 +3,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
-use carrack_api::{grpc, http, mesh_ca, wan, wan::WanService};
+use carrack_api::{grpc, http, injection, mesh_ca, wan, wan::WanService};
 use carrack_base::{
     config, log,
     network::{Listen, Network},
@@ -69,6 +69,8 @@ pub(super) struct BoundListeners {
     /// The operator's certificate for the HTTPS listener.
     https_identity: Option<Arc<ServerIdentity>>,
     https_accepts_tls12: bool,
+    /// The settings of the admission webhook on the HTTPS listener.
+    injection: Option<carrack_inject::Settings>,
 }
 
 pub(super) type AcceptedConnections = ReceiverStream<io::Result<Connection<BoxedStream>>>;
@@ -81,6 +83,7 @@ impl BoundListeners {
         open_files: OpenFileLimit,
         https_identity: Option<Arc<ServerIdentity>>,
         https_accepts_tls12: bool,
+        injection: Option<carrack_inject::Settings>,
     ) -> Result<Self, ListenError> {
         Ok(Self {
             raft: bind(network, Port::Raft, listen.raft).await?,
@@ -99,6 +102,7 @@ impl BoundListeners {
             https_address: listen.https,
             https_identity,
             https_accepts_tls12,
+            injection,
         })
     }
 
@@ -194,7 +198,11 @@ impl BoundListeners {
         ] {
             if let Some(listener) = listener {
                 let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
-                let router = carrack_ui::mount(http::router(&api_state, kind), context, kind);
+                let mut router = carrack_ui::mount(http::router(&api_state, kind), context, kind);
+                if let Some(settings) = self.injection.as_ref().filter(|_| kind == http::Listener::Https) {
+                    router = injection::mount(router, settings.clone());
+                }
+
                 tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
             }
         }

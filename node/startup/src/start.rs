@@ -60,7 +60,7 @@ use tokio::sync::watch;
 use super::{
     early_listeners::EarlyListeners,
     formation::PrimaryToken,
-    key_store,
+    injection, key_store,
     listeners::BoundListeners,
     other_servers, recorded_addresses,
     server::{Server, ServerTasks, StopSignals},
@@ -103,6 +103,7 @@ pub(super) async fn start(
         Some(files) => Some(HttpsCertificate::load(files, ports.wall_clock.clone()).await?),
         None => None,
     };
+    let injection = injection::load_settings(&config).await?;
 
     let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.open_storage)(&config.data_dir)?));
     let key_files = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
@@ -122,8 +123,18 @@ pub(super) async fn start(
     let (store, key_encryption) = key_store::open(&config, &ports, (&data, &key_files), &progress).await?;
     let keys = Arc::new(ServerKeys::new(store, ports.key_factory.clone(), ports.sealer.clone()));
 
-    let builder =
-        ServerBuilder { config, ports, keys, key_encryption, metrics, progress, https, is_restored, reattach_with };
+    let builder = ServerBuilder {
+        config,
+        ports,
+        keys,
+        key_encryption,
+        metrics,
+        progress,
+        https,
+        injection,
+        is_restored,
+        reattach_with,
+    };
     let identity = builder.identity(&data, start).await?;
     builder.check_identity(&identity)?;
     builder.run(data, identity, early?).await
@@ -140,6 +151,8 @@ pub(super) struct ServerBuilder {
     pub(super) progress: watch::Sender<String>,
     /// The operator's certificate for the HTTPS listener.
     https: Option<Arc<HttpsCertificate>>,
+    /// The settings of the admission webhook, if this server serves it.
+    injection: Option<carrack_inject::Settings>,
     /// Whether every server of the datacenter was restored from a backup.
     is_restored: bool,
     pub(super) reattach_with: Option<FederationTokenText>,
@@ -185,6 +198,7 @@ impl ServerBuilder {
             self.ports.open_files,
             https,
             self.config.https.accepts_tls12,
+            self.injection.take(),
         )
         .await?;
 
@@ -445,6 +459,7 @@ impl ServerBuilder {
             http_names: self.config.listen.http_names.clone(),
             serves_ui: !self.config.is_ui_disabled,
             https_certificate: self.https.clone(),
+            inject: self.config.inject.clone(),
             join_secret_file: self.config.formation.join_secret_file.clone(),
             // Without a configured policy, the ACL default applies, which is always deny.
             default_policy: self

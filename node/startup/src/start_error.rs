@@ -13,7 +13,7 @@ use carrack_server::{
     reconciler::StepError,
 };
 
-use super::listeners::ListenError;
+use super::{injection::InjectionConfigError, listeners::ListenError};
 
 /// The reason why a server could not start.
 #[derive(Debug, thiserror::Error)]
@@ -93,6 +93,8 @@ pub enum StartError {
     JoinSecret(#[from] JoinSecretError),
     #[error("cannot use https.cert_file and https.key_file")]
     HttpsCertificate(#[from] CertificateFileError),
+    #[error(transparent)]
+    Injection(#[from] InjectionConfigError),
     /// Joining the datacenter failed.
     #[error(transparent)]
     Join(#[from] JoinError),

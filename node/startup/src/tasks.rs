@@ -49,7 +49,7 @@ use carrack_server::{
         namespaces::NamespacesTask,
         provider_health::ProviderHealthTask,
         prune::PruneTask,
-        publish_server_ca::PublishServerCaTask,
+        publish_server_ca::{PublishServerCaTask, webhook::PublishWebhookCaTask},
         remove_agents::RemoveAgentsTask,
         reviewer_tokens::ReviewerTokensTask,
         rotate::RotateTask,
@@ -119,6 +119,10 @@ impl ServerBuilder {
         reconcilers.push(Arc::new(DismissProgramsTask(context.clone())));
         reconcilers.push(Arc::new(CatalogNodesTask(context.clone())));
         reconcilers.extend(carrack_server::crl::tasks(context, self.keys.clone()));
+
+        if let Some(task) = PublishWebhookCaTask::new(context.kubernetes.clone(), &self.config.inject) {
+            reconcilers.push(Arc::new(task));
+        }
 
         reconcilers.push(Arc::new(FenceTask::new(context.clone())));
         reconcilers.push(Arc::new(SecondPrimaryTask(context.clone())));
@@ -199,7 +203,7 @@ impl ServerBuilder {
             Arc::new(SealTask { replica: replica.clone(), builtin: builtin.clone() }),
             Arc::new(ReviewerTokensTask { replica: replica.clone(), kubernetes: context.kubernetes.clone() }),
             Arc::new(ServiceAccountsTask::new(replica.clone(), context.kubernetes.clone())),
-            Arc::new(PublishServerCaTask::new(context.kubernetes.clone())),
+            Arc::new(PublishServerCaTask::new(context.kubernetes.clone(), self.config.inject.clone())),
             Arc::new(RotateTask {
                 replica: replica.clone(),
                 providers: context.providers.clone(),

@@ -13,6 +13,7 @@ mod secret;
 mod server;
 pub mod settings;
 pub mod signer;
+mod webhook;
 
 use std::{
     collections::BTreeMap,

@@ -1,13 +1,17 @@
 //! Publishes the server CA's roots to the Kubernetes clusters whose auth methods request it. The roots are published
-//! again when they change, and periodically in case the ConfigMap was modified.
+//! again when they change, and periodically in case the ConfigMap was modified. The namespaces in
+//! `inject.namespaces` get the ConfigMap too, so that adding one needs no change to the auth method.
+
+pub mod webhook;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use carrack_authority::{WatchKey, login::AuthMethod, root::Ca, spiffe::Name, x509::pem};
+use carrack_base::config::InjectConfig;
 use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
 use carrack_raft::AppliedState;
 use futures::{
@@ -39,12 +43,23 @@ struct PublishedRoots {
 /// The leader task that keeps the server CA ConfigMaps up to date.
 pub struct PublishServerCaTask {
     kubernetes: Arc<Kubernetes>,
+    inject: InjectConfig,
     published: Mutex<BTreeMap<(Name, String), PublishedRoots>>,
 }
 
 impl PublishServerCaTask {
-    pub fn new(kubernetes: Arc<Kubernetes>) -> Self {
-        Self { kubernetes, published: Mutex::default() }
+    pub fn new(kubernetes: Arc<Kubernetes>, inject: InjectConfig) -> Self {
+        Self { kubernetes, inject, published: Mutex::default() }
+    }
+
+    /// Returns the Kubernetes namespaces that get the ConfigMap through an auth method.
+    fn namespaces(&self, method: &Name, settings: &Settings) -> BTreeSet<String> {
+        let mut namespaces: BTreeSet<_> = settings.server_ca_namespaces.iter().cloned().collect();
+
+        if *method == self.inject.auth_method && self.inject.ca_file.is_none() {
+            namespaces.extend(self.inject.namespaces.iter().cloned());
+        }
+        namespaces
     }
 
     fn is_due(&self, target: &(Name, String), roots: &str) -> bool {
@@ -63,7 +78,7 @@ impl PublishServerCaTask {
             Err(error) => return vec![(format!("auth method `{name}`"), error.to_string())],
         };
 
-        let targets = settings.server_ca_namespaces.iter().map(|namespace| (name.clone(), namespace.clone()));
+        let targets = self.namespaces(name, &settings).into_iter().map(|namespace| (name.clone(), namespace));
         let due = targets.filter(|target| self.is_due(target, roots));
         let requests: Vec<_> = due.map(|target| self.publish(target, &settings, roots).boxed()).collect();
 

@@ -1,0 +1,49 @@
+//! Serves the Kubernetes admission webhook that injects sidecars. It reads no replicated state, and so needs no leader.
+//!
+//! The route is outside of the route table, whose dispatcher would buffer 3 MiB for any number of anonymous clients.
+
+mod uploads;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::{
+    Router,
+    extract::{ConnectInfo, Request},
+    http::header::CONTENT_TYPE,
+    response::{IntoResponse, Response},
+    routing::post,
+};
+use carrack_base::log;
+use carrack_inject::{Settings, admission};
+
+use self::uploads::UploadLimiter;
+use crate::http::error::{HttpError, UnreadBody};
+
+const PATH: &str = "/v1/carrack/inject";
+
+struct Webhook {
+    settings: Settings,
+    uploads: UploadLimiter,
+}
+
+/// Adds the webhook to the router of the HTTPS listener.
+pub fn mount(router: Router, settings: Settings) -> Router {
+    let webhook = Arc::new(Webhook { settings, uploads: UploadLimiter::default() });
+    let handler = move |ConnectInfo(peer): ConnectInfo<SocketAddr>, request: Request| async move {
+        let response = webhook.respond(peer, request).await;
+        response.inspect_err(|error| log::debug!(%peer, "admission request refused: {error}"))
+    };
+
+    router.route(PATH, post(handler))
+}
+
+impl Webhook {
+    async fn respond(&self, peer: SocketAddr, request: Request) -> Result<Response, HttpError> {
+        let unread = UnreadBody::for_request(&request);
+        let body = self.uploads.read(peer.ip(), request).await.map_err(|error| error.before_body(&unread))?;
+
+        let review = admission::review(&body, &self.settings);
+        let review = review.map_err(|error| HttpError::BadRequest(error.to_string()))?;
+        Ok(([(CONTENT_TYPE, "application/json")], review.to_string()).into_response())
+    }
+}

@@ -1,0 +1,183 @@
+//! Answers the AdmissionReviews that a Kubernetes API server sends to a mutating webhook.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::{Settings, patch_pod};
+
+/// Maximum size of a review. The API server has the same limit for its own requests.
+pub const REVIEW_BYTES_MAX: usize = 3 << 20;
+/// Maximum number of JSON values in a review. A parsed value can take 100 times the size of its text, and the sender is
+/// not authenticated. A typical pod has a few hundred.
+const VALUES_MAX: usize = 50_000;
+
+const API_VERSION: &str = "admission.k8s.io/v1";
+const KIND: &str = "AdmissionReview";
+
+/// A request body that cannot be answered with an AdmissionReview.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReviewError {
+    /// The parser's message is omitted, because it can quote a secret from the body.
+    #[error("the body is not an {KIND} with a request: see line {line}, column {column}")]
+    Malformed { line: usize, column: usize },
+    #[error("the body is not an {KIND} of {API_VERSION}; set the webhook's admissionReviewVersions to [v1]")]
+    UnsupportedVersion,
+    #[error("the {KIND} has more than {VALUES_MAX} JSON values; add this pod's sidecars with `carrack inject`")]
+    TooManyValues,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AdmissionReview {
+    api_version: String,
+    kind: String,
+    request: AdmissionRequest,
+}
+
+#[derive(Deserialize)]
+struct AdmissionRequest {
+    uid: String,
+    kind: ObjectKind,
+    operation: String,
+    #[serde(default)]
+    object: Value,
+}
+
+#[derive(Deserialize)]
+struct ObjectKind {
+    #[serde(default)]
+    group: String,
+    kind: String,
+}
+
+impl AdmissionRequest {
+    fn creates_pod(&self) -> bool {
+        self.operation == "CREATE" && self.kind.group.is_empty() && self.kind.kind == "Pod"
+    }
+}
+
+/// Returns the AdmissionReview that answers the one in `body`. A refused pod is a response, not an error.
+pub fn review(body: &[u8], settings: &Settings) -> Result<Value, ReviewError> {
+    if estimate_values(body) > VALUES_MAX {
+        return Err(ReviewError::TooManyValues);
+    }
+
+    let review: AdmissionReview = serde_json::from_slice(body)
+        .map_err(|error| ReviewError::Malformed { line: error.line(), column: error.column() })?;
+    if review.api_version != API_VERSION || review.kind != KIND {
+        return Err(ReviewError::UnsupportedVersion);
+    }
+
+    Ok(json!({ "apiVersion": API_VERSION, "kind": KIND, "response": decide(&review.request, settings) }))
+}
+
+fn decide(request: &AdmissionRequest, settings: &Settings) -> Value {
+    // Kubernetes cannot add containers to an existing pod.
+    let injection = if request.creates_pod() { patch_pod(&request.object, settings) } else { Ok(None) };
+
+    match injection {
+        Ok(None) => json!({ "uid": request.uid, "allowed": true }),
+        Ok(Some(injection)) => json!({
+            "uid": request.uid,
+            "allowed": true,
+            "patchType": "JSONPatch",
+            "patch": STANDARD.encode(json!(injection.operations).to_string()),
+            "warnings": injection.warnings,
+        }),
+        Err(error) => json!({
+            "uid": request.uid,
+            "allowed": false,
+            "status": { "code": 400, "reason": "BadRequest", "message": error.to_string() },
+        }),
+    }
+}
+
+/// Returns an upper bound of the number of nested values in a JSON text, without allocating them.
+fn estimate_values(text: &[u8]) -> usize {
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
+    for byte in text {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_in_string = !is_in_string,
+            b'{' | b'[' | b',' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SettingsInput;
+
+    fn settings() -> Settings {
+        SettingsInput { image: "carrack:1".into(), ..SettingsInput::default() }.try_into().unwrap()
+    }
+
+    fn request(inject: &str) -> Value {
+        let pod = json!({
+            "metadata": { "generateName": "web-", "annotations": { "consul.hashicorp.com/connect-inject": inject } },
+            "spec": { "containers": [{ "name": "web", "ports": [{ "containerPort": 8080 }] }] },
+        });
+        let kind = json!({ "group": "", "version": "v1", "kind": "Pod" });
+        let request = json!({ "uid": "7", "kind": kind, "operation": "CREATE", "object": pod });
+
+        json!({ "apiVersion": API_VERSION, "kind": KIND, "request": request })
+    }
+
+    fn respond(request: &Value) -> Result<Value, ReviewError> {
+        review(request.to_string().as_bytes(), &settings()).map(|review| review["response"].clone())
+    }
+
+    #[test]
+    fn annotated_pod_gets_its_patch_in_base64() {
+        let request = request("true");
+        let injection = patch_pod(&request["request"]["object"], &settings()).unwrap().unwrap();
+
+        let response = respond(&request).unwrap();
+        let patch = STANDARD.decode(response["patch"].as_str().unwrap()).unwrap();
+        assert_eq!(response["uid"], "7");
+        assert_eq!(serde_json::from_slice::<Value>(&patch).unwrap(), json!(injection.operations));
+    }
+
+    #[test]
+    fn invalid_annotation_is_refused_by_name() {
+        let response = respond(&request("yes")).unwrap();
+
+        assert_eq!(response["allowed"], false);
+        assert!(response["status"]["message"].as_str().unwrap().contains("connect-inject"));
+    }
+
+    #[test]
+    fn other_requests_are_allowed_unchanged() {
+        let mut update = request("true");
+        update["request"]["operation"] = json!("UPDATE");
+        let mut binding = request("true");
+        binding["request"]["kind"]["kind"] = json!("Binding");
+
+        for request in [request("false"), update, binding] {
+            assert_eq!(respond(&request), Ok(json!({ "uid": "7", "allowed": true })));
+        }
+    }
+
+    #[test]
+    fn other_bodies_are_errors() {
+        let mut beta = request("true");
+        beta["apiVersion"] = json!("admission.k8s.io/v1beta1");
+
+        assert_eq!(respond(&beta), Err(ReviewError::UnsupportedVersion));
+        assert!(matches!(respond(&json!({})), Err(ReviewError::Malformed { .. })));
+        assert_eq!(respond(&json!(vec![0; VALUES_MAX + 1])), Err(ReviewError::TooManyValues));
+    }
+
+    #[test]
+    fn punctuation_in_strings_is_not_counted() {
+        assert_eq!(estimate_values(br#"["{,\"[", "\\", 1]"#), 3);
+    }
+}
