@@ -22,6 +22,7 @@ pub mod files;
 mod generated;
 mod help;
 mod id_prefixes;
+mod inject;
 pub mod intention;
 pub mod output;
 pub mod probe;
@@ -185,6 +186,8 @@ pub enum Command {
     /// Configure Envoy as a service's sidecar proxy
     #[command(subcommand)]
     Envoy(proxy::envoy::EnvoyCommand),
+    /// Add carrack's sidecars to the annotated pods in a Kubernetes manifest, and print it as YAML
+    Inject(Box<inject::InjectArgs>),
     /// Search and verify the audit log of changes, logins and denied requests
     #[command(subcommand)]
     Audit(audit::AuditCommand),
@@ -333,6 +336,10 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
                 cli.connection.print_warnings(environment, output);
             }
 
+            if arguments.sidecar {
+                return server::run::sidecar(arguments, connect()?, &mut output.writer());
+            }
+
             let token = arguments.log_in(connect)?;
             server::run::agent(arguments, token.as_ref(), &mut output.writer())
         }
@@ -347,6 +354,7 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
         Command::ManPages { out } => generated::man_pages(out),
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
         Command::Gateway(arguments) => arguments.run(output),
+        Command::Inject(arguments) => arguments.run(output),
         Command::Envoy(command) => {
             cli.connection.print_warnings(environment, output);
             command.run(&cli.connection.selection(environment)?, environment, connect, output)
@@ -414,6 +422,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         | Command::Proxy(_)
         | Command::Gateway(_)
         | Command::Envoy(_)
+        | Command::Inject(_)
         | Command::Version
         | Command::Completion { .. }
         | Command::ManPages { .. } => {

@@ -60,6 +60,7 @@ fn check_supported(command: &Command) -> Result<(), CliError> {
         | Command::Proxy(_)
         | Command::Gateway(_)
         | Command::Envoy(_)
+        | Command::Inject(_)
         | Command::Config(_)
         | Command::Version
         | Command::Completion { .. }

@@ -5,6 +5,7 @@ pub(crate) mod token_path;
 
 use std::{error::Error, io, path::PathBuf};
 
+use carrack_agent::server_connection::AgentRejected;
 use carrack_base::{
     config::ConfigError,
     data_directory::DataDirectoryError,
@@ -18,8 +19,9 @@ use carrack_client::{
     },
     error_reason::ErrorReason,
 };
+use carrack_inject::manifest::ManifestError;
 use carrack_ports::error_chain::{find_cause, format_chain, readable_message};
-use carrack_proxy::ProxyError;
+use carrack_proxy::{DeregisterError, ProxyError};
 use carrack_server::backup::error::BackupError;
 use carrack_startup::{AgentStartError, GatewayStartError, RecoverError, StartError};
 use serde_json::json;
@@ -51,6 +53,8 @@ pub enum CliError {
     /// The proxy failed to start.
     #[error(transparent)]
     Proxy(ProxyError),
+    #[error(transparent)]
+    Deregister(DeregisterError),
     #[error(transparent)]
     Gateway(#[from] GatewayStartError),
     /// The request got no response.
@@ -125,6 +129,14 @@ pub enum CliError {
         #[source]
         source: Option<Box<dyn Error + Send + Sync>>,
     },
+    /// `carrack inject` refused a manifest.
+    #[error("cannot inject the sidecars into {what}")]
+    Manifest {
+        /// The source of the manifest, such as a file name.
+        what: String,
+        #[source]
+        source: ManifestError,
+    },
     /// A certificate or CSR is invalid.
     #[error("{what} cannot be used: {reason}")]
     Certificate {
@@ -171,6 +183,8 @@ pub enum CliError {
     Recover(#[source] Box<RecoverError>),
     #[error("the agent failed to start")]
     Agent(#[source] Box<AgentStartError>),
+    #[error("the sidecar agent has stopped, and logs in again when it is restarted")]
+    SidecarRejected(#[source] AgentRejected),
     /// `carrack dev` failed.
     #[error("the development environment failed")]
     Dev(#[source] Box<DevError>),

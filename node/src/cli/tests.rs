@@ -12,6 +12,7 @@ mod acl;
 mod datacenter;
 mod grant_changes;
 mod help;
+mod inject;
 mod input_warnings;
 mod mesh;
 mod namespace_classes;

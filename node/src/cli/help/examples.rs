@@ -40,6 +40,7 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("intention create", &["--allow api web", "--deny '*' db"]),
     ("intention check", &["api web --field Allowed"]),
     ("intention explain", &["api web --method GET --path /admin"]),
+    ("inject", &["--image registry.example.com/carrack:TAG web.yaml"]),
     (
         "proxy",
         &[

@@ -20,6 +20,7 @@ pub(crate) fn check_supported(command: &Command) -> Result<(), CliError> {
     let prints_json = match command {
         Command::Dev(_)
         | Command::Proxy(_)
+        | Command::Inject(_)
         | Command::Completion { .. }
         | Command::ManPages { .. }
         | Command::Ca(CaCommand::Roots { pem: true })

@@ -21,6 +21,7 @@ const REFUSING_COMMANDS: &[&str] = &[
     "federation switchover",
     "gateway",
     "import consul",
+    "inject",
     "man-pages",
     "proxy",
     "server",

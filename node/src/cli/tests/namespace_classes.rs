@@ -106,6 +106,7 @@ const SHARED: &[&str] = &[
     "ui",
     "version",
     "completion: bash",
+    "inject: --image carrack FILE",
     "man-pages: --out DIR",
     "config validate",
     "config show",

@@ -98,6 +98,7 @@ impl NamespaceClass {
                 | NamespaceCommand::Delete { .. },
             )
             | Command::Audit(_)
+            | Command::Inject(_)
             | Command::Logout
             | Command::Ui { .. }
             | Command::Version | Command::Completion { .. }
