@@ -77,9 +77,38 @@ pub(crate) fn write_keyless_seeds() -> Result {
     }
 
     write("acme", r#"{"protected":"eyJhbGciOiJIUzI1NiIsImtpZCI6ImEifQ","payload":"e30","signature":"AAAA"}"#)?;
+    write_manifests()?;
     write_frames()?;
     write_tokens()?;
     write_envelopes()
+}
+
+fn write_manifests() -> Result {
+    let annotations = json!({
+        "consul.hashicorp.com/connect-inject": "true",
+        "consul.hashicorp.com/connect-service-port": "http",
+        "consul.hashicorp.com/connect-service-upstreams": "db.shop:5432:dc2,prepared_query:cache:6379",
+        "consul.hashicorp.com/sidecar-proxy-cpu-limit": "100m",
+    });
+    let container = json!({
+        "name": "web",
+        "ports": [{ "name": "http", "containerPort": 8080 }],
+        "readinessProbe": { "httpGet": { "path": "/ready", "port": "http" } },
+    });
+    let pod = json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": { "name": "web", "annotations": annotations },
+        "spec": { "containers": [container] },
+    });
+
+    let values = include_str!("../../foreign/manifests.yaml");
+    write("inject", format!("{pod}\n---\nkind: List\nitems: [{pod}]\n{values}"))?;
+
+    let kind = json!({ "group": "", "version": "v1", "kind": "Pod" });
+    let request = json!({ "uid": "1", "kind": kind, "operation": "CREATE", "namespace": "shop", "object": pod });
+    let review = json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request });
+    write("inject", review.to_string())
 }
 
 fn write_frames() -> Result {
