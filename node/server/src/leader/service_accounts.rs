@@ -28,7 +28,7 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use tokio::time::Instant;
 
-use self::pod_agents::{PodSchedule, credential_of_login};
+use self::pod_agents::PodSchedule;
 use crate::{
     reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose},
     service::login::node_pods::attested_pod,
@@ -239,21 +239,21 @@ impl ServiceAccountsTask {
         let method = &logins.method;
         let mut credentials = Vec::from_iter(&logins.credentials);
 
+        // Kubernetes sets the end of a grace period by the wall clock, and cluster time can be ahead of that.
+        let now = self.replica.state().state.cluster().clock().to_wall_time(self.replica.cluster_time());
+
         match &logins.source {
             LoginSource::Account(account) if self.kubernetes.account_exists(method, settings, account).await? => {
                 credentials.clear()
             }
             LoginSource::Account(_) => {}
             LoginSource::Pod(pod) => {
-                // Kubernetes sets the end of a grace period by the wall clock, and cluster time can be ahead of that.
-                let now = self.replica.state().state.cluster().clock().to_wall_time(self.replica.cluster_time());
                 if !self.kubernetes.has_pod_terminated(settings, pod, now).await? {
                     credentials.clear();
                 }
             }
             LoginSource::Node(node) => {
                 let pods = logins.credentials.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
-                let now = self.replica.cluster_time();
                 let stopped = self.kubernetes.stopped_pods(method, settings, (node, pods), now).await?;
                 credentials.retain(|(_, pod)| pod.as_ref().is_some_and(|pod| stopped.contains(pod)));
             }
@@ -315,10 +315,7 @@ fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
                 Account::from_description(&token.description).map(|account| (LoginSource::Account(account), None));
             let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));
             for (source, pod) in account.into_iter().chain(pod) {
-                by_source
-                    .entry((method.name.clone(), source))
-                    .or_default()
-                    .push((credential_of_login(state, accessor), pod));
+                by_source.entry((method.name.clone(), source)).or_default().push((Credential::Token(accessor), pod));
             }
         }
     }

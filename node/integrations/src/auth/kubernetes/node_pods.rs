@@ -9,7 +9,7 @@ use std::{
 
 use carrack_authority::{agent::ProvenPod, spiffe::Name, time::Timestamp};
 use reqwest::StatusCode;
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
@@ -161,7 +161,7 @@ impl Kubernetes {
         Ok(stopped)
     }
 
-    /// Returns whether a pod has been deleted or replaced, or has finished. This needs only `get` on the pod.
+    /// Returns whether a pod has been deleted or replaced, or has finished. This needs no permission to list pods.
     pub async fn has_pod_terminated(
         &self,
         settings: &Settings,
@@ -227,6 +227,10 @@ impl Reviewer {
         let _permit = self.server.acquire_permit(self.deadline).await?;
         let response = self.request_object("pods", namespace, name).await?;
         if response.status == StatusCode::FORBIDDEN {
+            // Deleting a namespace also deletes the Role that grants this request.
+            if self.is_namespace_deleted(namespace).await? {
+                return Ok(true);
+            }
             return Err(KubernetesError::ReviewerToken(format!(
                 "its service account may not get pods in the namespace {namespace}; grant that permission, which the \
                  Helm chart does for injector.namespaces. If the pods no longer exist, run `carrack agent remove`"
@@ -235,6 +239,11 @@ impl Reviewer {
 
         let found = self.read_object::<PodObject>("pods", &response)?;
         Ok(found.is_none_or(|found| found.metadata.uid != *uid || found.has_terminated(now)))
+    }
+
+    /// Kubernetes keeps the service account `default` in every active namespace. Reading it needs no further permission.
+    async fn is_namespace_deleted(&self, namespace: &str) -> Result<bool, KubernetesError> {
+        Ok(self.get::<IgnoredAny>("serviceaccounts", namespace, "default").await?.is_none())
     }
 
     /// With `resourceVersion=0`, the API server uses its cache, which has an index by node, instead of scanning etcd.

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     State,
-    acl::AccessorId,
     agent::{Agent, ProvenPod},
     party::PartyId,
     spiffe::Name,
@@ -67,16 +66,6 @@ impl PodSchedule {
             self.last_selected.insert(group, last.node.clone());
         }
         agents
-    }
-}
-
-/// Returns the credential to delete together with a login's service account: the pod's agent if it is disconnected, and
-/// otherwise only the token. Deleting a namespace also deletes the Role that lets the leader read its pods, so the
-/// missing account is then the only evidence that the pod has terminated.
-pub(super) fn credential_of_login(state: &State, accessor: AccessorId) -> Credential {
-    match state.access().acl().login_agent(accessor).and_then(|node| state.cluster().agent(node)) {
-        Some(agent) if !is_connected(state, agent) => Credential::Agent(agent.clone()),
-        _ => Credential::Token(accessor),
     }
 }
 
