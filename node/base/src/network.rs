@@ -3,13 +3,17 @@
 pub mod relay;
 mod send_queue;
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+};
 
 use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
+use rustix::io::Errno;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::log::debug;
+use crate::log::{debug, warn};
 
 /// Maximum number of connections that wait to be accepted. Linux lowers it to `net.core.somaxconn`. With tokio's default
 /// of 128, a burst of clients loses SYN packets, and each loss delays a client by a second or more.
@@ -76,7 +80,20 @@ impl Listen for TcpListener {
     }
 }
 
+/// `[::]` also works on a kernel without IPv6, so one command line suits the pods of every cluster.
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let lacks_ipv6 = |error: &io::Error| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT);
+
+    match bind_exactly(address) {
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && lacks_ipv6(&error) => {
+            warn!(%address, "this host does not support IPv6; listening only on IPv4");
+            bind_exactly((Ipv4Addr::UNSPECIFIED, address.port()).into())
+        }
+        result => result,
+    }
+}
+
+fn bind_exactly(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // A restarted process must be able to bind while its earlier connections are in TIME_WAIT.
     socket.set_reuseaddr(true)?;
