@@ -8,6 +8,7 @@ pub mod callers;
 mod catalog_watch;
 mod changes;
 mod connection;
+mod deregistration;
 mod discovery;
 mod eds;
 mod ext_authz;

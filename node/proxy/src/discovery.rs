@@ -1,6 +1,7 @@
 //! Clients for the `Discovery` service on the agent's socket. They need no certificate, so they suit both proxies and
 //! gateways. They open their own connections, and never use the streams that authorization needs.
 
+mod deregister;
 mod query;
 mod registrar;
 mod subscriptions;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use carrack_base::grpc_client::failure_reason;
 use tonic::{Code, Status};
 
+pub use self::deregister::{DeregisterError, RegistrationSelector, deregister};
 pub(crate) use self::{
     query::{NoQuery, QueryWatcher},
     registrar::{Registrar, Unregistered},

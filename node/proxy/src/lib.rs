@@ -50,6 +50,7 @@ use self::{
 };
 pub use self::{
     agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
+    discovery::{DeregisterError, RegistrationSelector, deregister},
     endpoints::GATEWAY_HANDSHAKES_MAX,
     options::{
         ParseUpstreamError, REMOTES_MAX, RemoteGroup, Remotes, SniRequired, Upstream, UpstreamError, UpstreamTarget,

@@ -8,7 +8,10 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{catalog::CheckStatus, spiffe::Name};
 use carrack_base::{log, network::relay::RelayNetwork};
 use carrack_proto::catalog::Registration;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use self::check::{ApplicationCheck, CheckResult};
 pub(crate) use self::options::registered_address;
@@ -17,6 +20,11 @@ use crate::{discovery::Registrar, health::Health};
 
 /// Interval between the end of one check and the start of the next.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval until the application has first responded. A rolling update stops the old instance as soon as the new
+/// application is ready.
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time for which [`STARTUP_CHECK_INTERVAL`] applies.
+const STARTUP_PERIOD_MAX: Duration = Duration::from_secs(120);
 
 /// The task that checks the application and keeps the registration up to date.
 pub(super) struct SidecarRegistration {
@@ -55,12 +63,20 @@ impl SidecarRegistration {
         log_result(&first_result);
 
         let (sender, registrations) = watch::channel(self.registration_with(&first_result));
-        tokio::join!(registrar.run(registrations), self.report_changes(first_result, sender));
+        tokio::select! {
+            biased;
+            () = registrar.run(registrations) => {}
+            () = self.report_changes(first_result, sender) => {}
+        }
     }
 
     async fn report_changes(&self, mut reported: CheckResult, sender: watch::Sender<Registration>) {
+        let started_at = Instant::now();
+        let mut is_starting = true;
+
         loop {
-            sleep(CHECK_INTERVAL).await;
+            is_starting &= reported.status == CheckStatus::Critical && started_at.elapsed() < STARTUP_PERIOD_MAX;
+            sleep(if is_starting { STARTUP_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
             let result = self.run_check().await;
 
             if result.status != reported.status {

@@ -8,15 +8,26 @@ use std::{
     collections::BTreeMap,
     io::Write,
     net::{IpAddr, SocketAddr},
+    num::NonZeroU8,
+    sync::Arc,
     time::Duration,
 };
 
 use carrack_authority::{duration, spiffe::Name};
-use carrack_proxy::{CheckUrl, ProxyOptions, RegistrationOptions, Remotes, UpstreamTarget};
+use carrack_base::{local_sockets::UnixSockets, telemetry::hardening::harden_process};
+use carrack_proxy::{
+    CheckUrl, DeregisterError, ProxyOptions, RegistrationOptions, RegistrationSelector, Remotes, UpstreamTarget,
+};
 use clap::Args;
+use serde_json::json;
 
 use self::mesh_args::MeshArgs;
-use super::{error::CliError, output::Output, server::run};
+use super::{
+    block_on,
+    error::CliError,
+    output::{Format, Output, visible},
+    server::run,
+};
 use crate::cli::access::namespace::scope::{NamespaceSelection, ServiceArg, ServiceNameFormat};
 
 /// The arguments of `carrack proxy`.
@@ -39,12 +50,22 @@ pub struct ProxyArgs {
     /// default: a TCP connection to --to
     #[arg(long, value_name = "URL", requires = "register")]
     pub check: Option<CheckUrl>,
+    /// Let --check pass on a redirect, as a Kubernetes probe does
+    #[arg(long, requires = "check")]
+    pub check_allow_redirects: bool,
+    /// Withdraw the registration of this user's or pod's running proxy, and exit. That proxy keeps serving; --service
+    /// and --listen select among several
+    #[arg(long, conflicts_with_all = ["register", "register_address", "check", "to", "upstreams", "listen_metrics"])]
+    pub deregister: bool,
     /// Address on which the proxy serves its own /metrics, /livez, /startupz and /readyz
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
     /// How long open connections may continue after SIGTERM or SIGINT; 0s resets them immediately
     #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = duration::parse)]
     pub drain_timeout: Duration,
+    /// Number of worker threads; default: one per CPU
+    #[arg(long, value_name = "NUMBER")]
+    pub threads: Option<NonZeroU8>,
 }
 
 impl ProxyArgs {
@@ -54,19 +75,45 @@ impl ProxyArgs {
         environment: &BTreeMap<String, String>,
         output: &mut Output<'_>,
     ) -> Result<(), CliError> {
+        if self.deregister {
+            return self.withdraw_registration(selection, environment, output);
+        }
+
         let options = self.options(selection, environment)?;
         self.mesh.print_warnings(environment, output);
         if let Some(service) = &options.service {
             self.mesh.hint_at_bare_upstreams(service, selection, output);
         }
 
-        run::proxy(&options, self.listen_metrics, self.drain_timeout, &mut |service| {
+        run::proxy(&options, self.listen_metrics, self.drain_timeout, self.threads, &mut |service| {
             // Without --service, the namespace is known only after the agent has sent the certificate.
             if options.service.is_none() {
                 self.mesh.hint_at_bare_upstreams(service, selection, output);
             }
             announce_proxy(&options, service, ServiceNameFormat::for_selection(selection), &mut output.writer())
         })
+    }
+
+    fn withdraw_registration(
+        &self,
+        selection: &NamespaceSelection,
+        environment: &BTreeMap<String, String>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
+        let socket = self.mesh.socket(environment)?;
+        let service = self.service.as_ref().map(|service| service.resolve_in(selection)).transpose()?;
+        let selector = RegistrationSelector { service, listen: self.mesh.listen };
+
+        // Hardening hides a process's executable from an unprivileged agent, which must see the same caller as for
+        // the proxy.
+        harden_process();
+        let deregistration = carrack_proxy::deregister(socket, Arc::new(UnixSockets), &selector);
+        let service = block_on(async { deregistration.await.map_err(map_deregister_error) })?;
+
+        if output.format() == Format::Json {
+            return output.json(&json!({ "Deregistered": service }));
+        }
+        output.line(&format!("The proxy of {} is deregistered until it restarts.", visible(&service)))
     }
 
     fn options(
@@ -85,8 +132,8 @@ impl ProxyArgs {
             }
         };
 
-        let registration =
-            self.register.then(|| RegistrationOptions { address: self.register_address, check: self.check.clone() });
+        let check = self.check.clone().map(|url| url.allow_redirects(self.check_allow_redirects));
+        let registration = self.register.then_some(RegistrationOptions { address: self.register_address, check });
         if let Some(registration) = &registration
             && let Err(error) = registration.validate(inbound.as_ref())
         {
@@ -101,6 +148,16 @@ impl ProxyArgs {
             upstreams: self.mesh.resolve_upstreams(selection)?,
             socket: self.mesh.socket(environment)?,
         })
+    }
+}
+
+fn map_deregister_error(error: DeregisterError) -> CliError {
+    match error {
+        DeregisterError::NotRegistered => CliError::NothingToDelete {
+            what: error.to_string(),
+            next: "if the proxy is still registered, run this command as its user, and in its pod or unit".into(),
+        },
+        error => CliError::Deregister(error),
     }
 }
 

@@ -14,6 +14,7 @@ use carrack_agent::{
     server_connection::ServerLink,
     state_cache::{CacheLookupError, StateCache},
 };
+use carrack_authority::agent::SIDECAR_META_KEY;
 use carrack_base::{
     cgroup::{AllowedCgroup, Inspection, Workload},
     grpc_client::{call_with_timeout, failure_reason},
@@ -62,6 +63,8 @@ pub enum CallerAuthentication {
         method: String,
         /// The file that contains the token.
         token_file: PathBuf,
+        /// Whether the servers must refuse the login unless they can tie its token to the pod's agent.
+        is_sidecar: bool,
     },
 }
 
@@ -223,15 +226,20 @@ impl Callers {
         }
     }
 
-    fn login(&self, caller: &Caller) -> Arc<Login> {
-        let key = match (&self.authentication, &caller.workload) {
+    /// Returns a value that is equal for all callers that share a login.
+    pub(super) fn login_key(&self, caller: &Caller) -> Caller {
+        match (&self.authentication, &caller.workload) {
             (CallerAuthentication::Platform { .. }, _) => Caller::default(),
             // All containers and users of a pod share one login.
             (_, Workload::Pod { uid, .. }) => {
                 Caller { workload: Workload::Pod { uid: uid.clone(), container: String::new() }, ..Caller::default() }
             }
             _ => caller.clone(),
-        };
+        }
+    }
+
+    fn login(&self, caller: &Caller) -> Arc<Login> {
+        let key = self.login_key(caller);
 
         let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
         if logins.len() >= CALLERS_MAX && !logins.contains_key(&key) {
@@ -252,13 +260,13 @@ impl Callers {
             CallerAuthentication::Kernel { method, pod_method, .. } => {
                 self.log_in_with_peer_credentials(method, pod_method.as_deref(), caller).await
             }
-            CallerAuthentication::Platform { method, token_file } => {
+            CallerAuthentication::Platform { method, token_file, is_sidecar } => {
                 // Read the file for each login, because the platform rotates the token.
                 let token = read_text(token_file, TOKEN_BYTES_MAX).await.map_err(|error| {
                     let file = token_file.display();
                     IdentityError::Unavailable(format!("cannot read the platform token from {file}: {error}"))
                 })?;
-                self.log_in_with_platform_token(method, token.trim()).await
+                self.log_in_with_platform_token(method, token.trim(), *is_sidecar).await
             }
         }
     }
@@ -302,12 +310,22 @@ impl Callers {
             .map_err(|_| IdentityError::Unavailable("the server's login response cannot be read".into()))
     }
 
-    async fn log_in_with_platform_token(&self, method: &str, token: &str) -> Result<Uuid, IdentityError> {
+    async fn log_in_with_platform_token(
+        &self,
+        method: &str,
+        token: &str,
+        is_sidecar: bool,
+    ) -> Result<Uuid, IdentityError> {
+        let mut body = json!({ "AuthMethod": method, "BearerToken": token });
+        if is_sidecar {
+            body["Meta"] = json!({ SIDECAR_META_KEY: "true" });
+        }
+
         let request = ForwardedRequest {
             method: Method::POST,
             path_and_query: "/v1/acl/login".into(),
             headers: vec![(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))],
-            body: json!({ "AuthMethod": method, "BearerToken": token }).to_string().into(),
+            body: body.to_string().into(),
             caller: None,
         };
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use carrack_authority::spiffe::Name;
 use carrack_proto::{
     catalog::{
-        Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest, WatchQueryRequest,
-        discovery_server,
+        DeregisterRequest, Deregistered, Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest,
+        WatchQueryRequest, discovery_server,
     },
     convert::catalog::{endpoints_to_wire, query_to_wire},
 };
@@ -15,12 +15,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     catalog_watch::{watch_endpoints, watch_query},
+    deregistration::Registrants,
     identities::Identities,
     peer_caller, registration,
 };
 use crate::rpcs::{RpcStream, rpcs};
 
-pub(super) struct Discovery(Arc<Identities>);
+pub(super) struct Discovery {
+    identities: Arc<Identities>,
+    registrants: Registrants,
+}
 
 impl discovery_server::Discovery for Discovery {
     type RegisterStream = RpcStream<RegistrationState>;
@@ -30,6 +34,7 @@ impl discovery_server::Discovery for Discovery {
     rpcs! {
         Discovery:
         register(Streaming<Registration>) -> RpcStream<RegistrationState>;
+        deregister(DeregisterRequest) -> Deregistered;
         watch_endpoints(WatchEndpointsRequest) -> RpcStream<Endpoints>;
         watch_query(WatchQueryRequest) -> RpcStream<QueryState>;
     }
@@ -37,14 +42,19 @@ impl discovery_server::Discovery for Discovery {
 
 impl Discovery {
     pub(super) fn new(identities: Arc<Identities>) -> Self {
-        Self(identities)
+        Self { identities, registrants: Registrants::default() }
     }
 
     async fn register(
         &self,
         request: Request<Streaming<Registration>>,
     ) -> Result<Response<RpcStream<RegistrationState>>, Status> {
-        registration::register(self.0.clone(), request).await
+        registration::register(self.identities.clone(), &self.registrants, request).await
+    }
+
+    async fn deregister(&self, request: Request<DeregisterRequest>) -> Result<Response<Deregistered>, Status> {
+        let login = self.identities.callers.login_key(&peer_caller(&request)?);
+        self.registrants.withdraw(&login, request.get_ref()).await.map(Response::new)
     }
 
     async fn watch_endpoints(
@@ -55,7 +65,7 @@ impl Discovery {
         let service = Name::parse_service("service", &request.into_inner().service);
         let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
-        let lists = watch_endpoints(self.0.clone(), caller, service).await?;
+        let lists = watch_endpoints(self.identities.clone(), caller, service).await?;
         Ok(Response::new(Box::pin(lists.map_ok(|endpoints| endpoints_to_wire(&endpoints)))))
     }
 
@@ -69,7 +79,7 @@ impl Discovery {
         let query = Name::parse("query", &request.into_inner().query.to_ascii_lowercase());
         let query = query.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
-        let targets = watch_query(self.0.clone(), caller, query).await?;
+        let targets = watch_query(self.identities.clone(), caller, query).await?;
         Ok(Response::new(Box::pin(targets.map_ok(|target| query_to_wire(target.as_ref())))))
     }
 }

@@ -13,12 +13,20 @@ use carrack_authority::{
 };
 use carrack_base::{local_sockets::Caller, log};
 use carrack_proto::catalog::{Registration, RegistrationState};
-use futures::{Stream, StreamExt};
-use tokio::time::{sleep, timeout};
+use futures::{FutureExt, Stream, StreamExt};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
-use super::{callers::IdentityError, identities::Identities, peer_caller};
+use super::{
+    callers::IdentityError,
+    deregistration::{Registrants, Withdrawal},
+    identities::Identities,
+    peer_caller,
+};
 use crate::rpcs::RpcStream;
 
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,6 +39,7 @@ const OUTPUT_BYTES_MAX: usize = 4 * 1024;
 
 pub(super) async fn register(
     identities: Arc<Identities>,
+    registrants: &Registrants,
     request: Request<Streaming<Registration>>,
 ) -> Result<Response<RpcStream<RegistrationState>>, Status> {
     let caller = peer_caller(&request)?;
@@ -54,8 +63,9 @@ pub(super) async fn register(
     let may_replace = |existing: &Definition| existing.check_permission(&permissions.authorizer).is_ok();
     lease.set(instances, secret, may_replace).map_err(map_register_error)?;
 
+    let withdrawal = registrants.add(identities.callers.login_key(&caller), &latest);
     let secrets = replacement_secrets(identities, caller, secret);
-    Ok(Response::new(OpenRegistration { lease, latest, secret }.serve(messages, secrets)))
+    Ok(Response::new(OpenRegistration { lease, latest, secret }.serve(messages, secrets, withdrawal)))
 }
 
 /// An authorized registration. Dropping it deregisters its instances.
@@ -71,13 +81,15 @@ impl OpenRegistration {
         mut self,
         messages: impl Stream<Item = Result<Registration, Status>> + Send + 'static,
         secrets: impl Stream<Item = Uuid> + Send + 'static,
+        withdrawal: oneshot::Receiver<Withdrawal>,
     ) -> RpcStream<RegistrationState> {
         Box::pin(try_stream! {
             let mut messages = pin!(messages);
             let mut secrets = pin!(secrets);
+            let mut withdrawal = withdrawal.fuse();
             let mut sent = None;
 
-            loop {
+            let withdrawal = loop {
                 let state = self.lease.state();
                 if sent.as_ref() != Some(&state) {
                     yield state_to_wire(sent.insert(state.clone()))?;
@@ -85,15 +97,23 @@ impl OpenRegistration {
 
                 let applied = tokio::select! {
                     biased;
+                    Ok(withdrawal) = &mut withdrawal => break withdrawal,
                     message = messages.next() => match message {
                         Some(message) => message.and_then(|message| self.update_health(message)),
-                        None => break,
+                        None => return,
                     },
                     Some(secret) = secrets.next() => self.replace_secret(secret),
                     () = self.lease.wait_for_change(&state) => Ok(()),
                 };
                 applied?;
-            }
+            };
+
+            drop(self);
+            yield RegistrationState { is_withdrawn: true, ..RegistrationState::default() };
+
+            // The caller may have sent health updates before it received the withdrawal.
+            while messages.next().await.transpose()?.is_some() {}
+            withdrawal.confirm();
         })
     }
 
@@ -228,7 +248,7 @@ fn state_to_wire(state: &LeaseState) -> Result<RegistrationState, Status> {
         )),
         LeaseState::Closed => return Err(map_register_error(RegisterError::Closed)),
     };
-    Ok(RegistrationState { is_stored: *state == LeaseState::Stored, error })
+    Ok(RegistrationState { is_stored: *state == LeaseState::Stored, error, is_withdrawn: false })
 }
 
 fn map_register_error(error: RegisterError) -> Status {
@@ -262,7 +282,7 @@ mod tests {
         registration.update_lease().unwrap();
 
         let (sender, messages) = mpsc::channel(1);
-        let mut states = registration.serve(messages.map(Ok), pending());
+        let mut states = registration.serve(messages.map(Ok), pending(), oneshot::channel().1);
         assert_eq!(states.next().await.unwrap().unwrap(), RegistrationState::default());
         (sender, states)
     }

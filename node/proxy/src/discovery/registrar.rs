@@ -1,13 +1,13 @@
 //! Keeps a proxy or a gateway registered. The registration lasts as long as its stream to the agent is open.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use carrack_base::log;
 use carrack_proto::catalog::{Registration, RegistrationState, discovery_client::DiscoveryClient};
 use futures::{Stream, StreamExt, stream};
 use tokio::{
     sync::{oneshot, watch},
-    time::sleep,
+    time::{Instant, sleep, timeout},
 };
 
 use super::DiscoveryError;
@@ -15,12 +15,16 @@ use crate::agent::AgentSocket;
 
 /// Time for a deregistration to reach the clients. The agent's report and the servers' update each wait up to 1 s.
 const DEREGISTRATION_DELAY: Duration = Duration::from_secs(3);
+/// How long a withdrawn registration keeps its stream, so that its confirmation reaches the agent.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason why clients cannot find this instance in the catalog.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unregistered {
     #[error("the servers have not stored the registration yet")]
     Pending,
+    #[error("the registration was withdrawn with `carrack proxy --deregister`; a restart registers again")]
+    Withdrawn,
     #[error(transparent)]
     Failed(DiscoveryError),
 }
@@ -32,6 +36,7 @@ struct Progress {
     /// Whether the servers have stored the registration since the last refusal. An outage does not reset this.
     is_stored: bool,
     last_error: Option<DiscoveryError>,
+    withdrawn_at: Option<Instant>,
 }
 
 /// The client for one registration.
@@ -46,9 +51,9 @@ impl Registrar {
     }
 
     /// Reports the latest of `registrations`, also to a restarted agent. Dropping the future deregisters the instance.
+    /// Returns once the registration is withdrawn.
     pub(crate) async fn run(&self, registrations: watch::Receiver<Registration>) {
-        loop {
-            let Err(error) = self.register_once(registrations.clone()).await;
+        while let Err(error) = self.register_once(registrations.clone()).await {
             let delay = error.retry_delay();
 
             self.record_error(error);
@@ -58,6 +63,9 @@ impl Registrar {
 
     pub(crate) fn check_registered(&self) -> Result<(), Unregistered> {
         let progress = self.progress.borrow();
+        if progress.withdrawn_at.is_some() {
+            return Err(Unregistered::Withdrawn);
+        }
         if progress.is_stored {
             return Ok(());
         }
@@ -67,30 +75,46 @@ impl Registrar {
     /// Returns how long the listener stays open after deregistering. At least half of the drain timeout remains for the
     /// last connections.
     pub(crate) fn deregistration_delay(&self, drain_timeout: Duration) -> Duration {
-        if self.progress.borrow().was_accepted { DEREGISTRATION_DELAY.min(drain_timeout / 2) } else { Duration::ZERO }
+        let progress = self.progress.borrow();
+        if !progress.was_accepted {
+            return Duration::ZERO;
+        }
+
+        let elapsed = progress.withdrawn_at.map_or(Duration::ZERO, |time| time.elapsed());
+        DEREGISTRATION_DELAY.saturating_sub(elapsed).min(drain_timeout / 2)
     }
 
-    async fn register_once(&self, registrations: watch::Receiver<Registration>) -> Result<Infallible, DiscoveryError> {
+    /// Runs one stream. Succeeds only if the registration is withdrawn.
+    async fn register_once(&self, registrations: watch::Receiver<Registration>) -> Result<(), DiscoveryError> {
         // The connection's task owns the request stream. Without the guard, the stream would outlive this future.
-        let (_guard, dropped) = oneshot::channel::<()>();
+        let (guard, dropped) = oneshot::channel::<()>();
         let requests = current_and_later(registrations).take_until(dropped);
 
         let mut client = DiscoveryClient::new(self.socket.connect().await?);
         let mut states = client.register(requests).await?.into_inner();
         self.progress.send_modify(|progress| progress.was_accepted = true);
 
-        while let Some(RegistrationState { is_stored, error }) = states.message().await? {
-            match error {
-                Some(reason) => self.record_error(DiscoveryError::Refused(reason)),
-                None if is_stored => self.record_stored(),
-                None => {}
+        loop {
+            match states.message().await?.ok_or(DiscoveryError::Closed)? {
+                RegistrationState { is_withdrawn: true, .. } => break,
+                RegistrationState { error: Some(reason), .. } => self.record_error(DiscoveryError::Refused(reason)),
+                RegistrationState { is_stored: true, .. } => self.record_stored(),
+                RegistrationState { .. } => {}
             }
         }
-        Err(DiscoveryError::Closed)
+
+        self.progress.send_modify(|progress| progress.withdrawn_at = Some(Instant::now()));
+        log::info!("the registration was withdrawn; the listeners stay open");
+
+        // Closing the request stream confirms the withdrawal. The agent reports a missing confirmation to its caller.
+        drop(guard);
+        let _ = timeout(CONFIRMATION_TIMEOUT, states.message()).await;
+        Ok(())
     }
 
     fn record_stored(&self) {
-        let previous = self.progress.send_replace(Progress { was_accepted: true, is_stored: true, last_error: None });
+        let previous =
+            self.progress.send_replace(Progress { was_accepted: true, is_stored: true, ..Progress::default() });
         if !previous.is_stored || previous.last_error.is_some() {
             log::info!("registered in the catalog");
         }

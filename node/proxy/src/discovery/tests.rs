@@ -17,7 +17,8 @@ use carrack_base::{
 use carrack_ports::BoxedStream;
 use carrack_proto::{
     catalog::{
-        Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest, WatchQueryRequest,
+        DeregisterRequest, Deregistered, Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest,
+        WatchQueryRequest,
         discovery_server::{Discovery, DiscoveryServer},
     },
     convert::catalog::endpoints_to_wire,
@@ -91,6 +92,10 @@ impl Discovery for MockAgent {
         let (responder, responses) = mpsc::channel(4);
         self.registrations.lock().unwrap().push((request.into_inner(), responder));
         Ok(Response::new(responses))
+    }
+
+    async fn deregister(&self, _: Request<DeregisterRequest>) -> Result<Response<Deregistered>, Status> {
+        Err(Status::not_found(""))
     }
 
     async fn watch_query(&self, _: Request<WatchQueryRequest>) -> Result<Response<Self::WatchQueryStream>, Status> {
@@ -167,6 +172,32 @@ async fn subscriptions_are_shared_and_spread_over_connections() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_withdrawal_is_confirmed_and_stops_the_registrar() {
+    let agent = MockAgent::default();
+    let registrar = Registrar::new(agent.socket());
+    let (_sender, registrations) = watch::channel(Registration::default());
+
+    let withdraw = async {
+        let (mut requests, mut responder) = next_call(&agent.registrations).await;
+        responder.try_send(Ok(RegistrationState { is_withdrawn: true, ..RegistrationState::default() })).unwrap();
+        while requests.message().await.unwrap().is_some() {}
+        agent.restart();
+    };
+    let both = async { tokio::join!(registrar.run(registrations), withdraw) };
+    timeout(Duration::from_secs(60), both).await.expect("the registrar kept running");
+
+    assert_eq!(registrar.check_registered(), Err(Unregistered::Withdrawn));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deregistering_stops_waiting_for_a_missing_registration() {
+    let AgentSocket { path, sockets } = MockAgent::default().socket();
+
+    let result = timeout(Duration::from_secs(6), deregister(path, sockets, &RegistrationSelector::default())).await;
+    assert!(matches!(result, Ok(Err(DeregisterError::NotRegistered))), "{result:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_registration_survives_a_restart_reports_refusals_and_closes_on_drop() {
     let agent = MockAgent::default();
     let registrar = Arc::new(Registrar::new(agent.socket()));
@@ -176,7 +207,7 @@ async fn a_registration_survives_a_restart_reports_refusals_and_closes_on_drop()
 
     let (_requests, mut responder) = next_call(&agent.registrations).await;
     assert_eq!(registrar.check_registered(), Err(Unregistered::Pending));
-    responder.try_send(Ok(RegistrationState { is_stored: true, error: None })).unwrap();
+    responder.try_send(Ok(RegistrationState { is_stored: true, ..RegistrationState::default() })).unwrap();
     wait_until(|| registrar.check_registered().is_ok()).await;
 
     sender.send_modify(|registration| registration.output = "latest".into());

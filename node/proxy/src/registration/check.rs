@@ -43,8 +43,10 @@ impl ApplicationCheck {
     }
 
     pub(super) async fn run(&self) -> CheckResult {
+        let allows_redirects = self.url.as_ref().is_some_and(|url| url.allows_redirects);
         let (status, detail) = match within_timeout(self.probe()).await {
             Ok(None) => (CheckStatus::Passing, "connected".into()),
+            Ok(Some(code @ 300..=399)) if allows_redirects => (CheckStatus::Passing, format!("status {code}")),
             Ok(Some(code)) => (status_for(code), format!("status {code}")),
             Err(error) => (CheckStatus::Critical, error.to_string()),
         };
@@ -75,7 +77,7 @@ impl ApplicationCheck {
     }
 }
 
-fn request_for(CheckUrl { address, path_and_query }: &CheckUrl) -> String {
+fn request_for(CheckUrl { address, path_and_query, .. }: &CheckUrl) -> String {
     format!(
         "GET {path_and_query} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: carrack-health-check\r\nAccept: */*\r\n\
          Connection: close\r\n\r\n"

@@ -89,6 +89,7 @@ pub struct CheckUrl {
     /// The `host:port`, in lower case.
     pub(super) address: String,
     pub(super) path_and_query: String,
+    pub(super) allows_redirects: bool,
 }
 
 /// An invalid `--check` argument.
@@ -105,6 +106,12 @@ pub enum InvalidCheckUrl {
 }
 
 impl CheckUrl {
+    /// Sets whether a redirect from this URL passes the check. The check never follows it.
+    #[must_use]
+    pub fn allow_redirects(self, allows_redirects: bool) -> Self {
+        Self { allows_redirects, ..self }
+    }
+
     fn check_host(&self, application: Address<'_>) -> Result<(), InvalidRegistration> {
         let target = Address::split(&self.address);
         let has_same_ip = target.ip().is_some() && target.ip() == application.ip();
@@ -142,7 +149,7 @@ impl FromStr for CheckUrl {
         }
 
         let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        Ok(Self { address, path_and_query: format!("{}{query}", uri.path()) })
+        Ok(Self { address, path_and_query: format!("{}{query}", uri.path()), allows_redirects: false })
     }
 }
 
