@@ -2,6 +2,7 @@
 
 mod agent_routes;
 mod catalog_routes;
+mod deregistration;
 mod gateways;
 mod identities;
 mod instances;
@@ -9,3 +10,4 @@ mod outages;
 mod permissions;
 mod queries;
 mod query_routes;
+mod sidecars;

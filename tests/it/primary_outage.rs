@@ -313,7 +313,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> a
 
     let options = AgentOptions {
         data_dir: directory.path().join("agent"),
-        http,
+        http: Some(http),
         https: None,
         http_connections: None,
         http_names: Vec::new(),

@@ -149,6 +149,21 @@ impl Agent {
         child.wait().is_ok_and(|status| status.success())
     }
 
+    /// Waits until the process exits on its own. Returns whether it exited successfully.
+    ///
+    /// # Panics
+    /// Panics on timeout, or if the process was not started.
+    #[track_caller]
+    pub fn wait_for_exit(&mut self) -> bool {
+        let status = wait::until("the agent to exit", || {
+            let child = self.child.as_mut().expect("the process is not running");
+            child.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| self.log())
+        });
+
+        self.child = None;
+        status.success()
+    }
+
     /// Pauses the process with SIGSTOP, which simulates a suspended machine.
     ///
     /// # Panics

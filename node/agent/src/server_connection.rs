@@ -6,6 +6,7 @@
 //! `failover` looks for another server when a signing request fails.
 
 mod failover;
+mod rejection;
 mod session;
 
 use std::{
@@ -58,6 +59,7 @@ use tonic::{
 };
 
 use self::failover::SearchBackoff;
+pub use self::rejection::AgentRejected;
 use crate::{
     data_directory::ServerContacts,
     state_cache::{StateCache, Topic},

@@ -11,7 +11,11 @@ use carrack_agent::{
 };
 use carrack_authority::time::format_short_duration;
 use carrack_base::{
-    config::{LoadedConfig, agent::AgentConfig, join_addresses},
+    config::{
+        ConfigError, LoadedConfig,
+        agent::{AgentConfig, load_sidecar},
+        join_addresses,
+    },
     telemetry::hardening::harden_process,
 };
 use carrack_client::{
@@ -58,6 +62,10 @@ pub struct AgentArgs {
     /// File with the bearer token for --login, a JWT signed by the platform
     #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN)]
     pub bearer_token_file: PathBuf,
+    /// Join as the restricted agent of one Kubernetes pod, and serve the pod's identity at /run/carrack/agent.sock.
+    /// Implies --leave-on-stop, and disables listen.http by default
+    #[arg(long, requires = "login", conflicts_with = "join")]
+    pub sidecar: bool,
     /// Log out and deregister on shutdown, for an agent that lives only as long as its pod. The next start
     /// joins as a new agent
     #[arg(long)]
@@ -94,6 +102,13 @@ pub(super) struct AgentLogin {
 }
 
 impl AgentArgs {
+    pub(super) fn load_config(&self) -> Result<LoadedConfig<AgentConfig>, ConfigError> {
+        match &self.login {
+            Some(method) if self.sidecar => load_sidecar(self.config.layers(), method, &self.bearer_token_file),
+            _ => self.config.load(),
+        }
+    }
+
     /// Obtains a join token by logging in with the auth method from `--login`. Skips the login if the agent has already
     /// joined and the servers do not reject it.
     ///
@@ -137,7 +152,7 @@ impl AgentArgs {
             warnings.push(format!(
                 "this agent displaces the agent previously registered as `{node_name}`; if that agent is still \
                  running, it stops serving. Give each agent a unique name in the node binding rule of the auth \
-                 method `{method}`, such as `${{pod.uid}}` for sidecars"
+                 method `{method}`, or start a sidecar with --sidecar"
             ));
         }
 
@@ -152,7 +167,7 @@ impl AgentArgs {
             token_text(text)?.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), advice))
         };
 
-        let mut loaded = self.config.load()?;
+        let mut loaded = self.load_config()?;
         let config = &loaded.config;
         let has_joined = config.data_dir.join(AGENT_FILE).exists();
         if has_joined && self.join.is_some() {
@@ -260,16 +275,26 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
         return output.json(&agents);
     }
 
-    let rows = agents.into_iter().map(|Preserved { value: agent, .. }| {
-        [
-            agent.node_name,
-            agent.joined_at,
-            yes_or_no(agent.connected_here),
-            or_dash(agent.bundle_revision.map(|revision| revision.to_string())),
-            or_dash((agent.feature_level > 0).then(|| agent.feature_level.to_string())),
-        ]
+    if agents.iter().all(|agent| agent.pod.is_none()) {
+        let rows = agents.iter().map(|agent| agent_row(agent));
+        return output.table(["Agent", "Joined", "Connected to this server", "Bundle", "Feature level"], rows);
+    }
+
+    let rows = agents.iter().map(|agent| {
+        let [name, joined, connected, bundle, level] = agent_row(agent);
+        [name, joined, connected, bundle, level, or_dash(agent.pod.clone())]
     });
-    output.table(["Agent", "Joined", "Connected to this server", "Bundle", "Feature level"], rows)
+    output.table(["Agent", "Joined", "Connected to this server", "Bundle", "Feature level", "Pod"], rows)
+}
+
+fn agent_row(agent: &AgentEntry) -> [String; 5] {
+    [
+        agent.node_name.clone(),
+        agent.joined_at.clone(),
+        yes_or_no(agent.connected_here),
+        or_dash(agent.bundle_revision.map(|revision| revision.to_string())),
+        or_dash((agent.feature_level > 0).then(|| agent.feature_level.to_string())),
+    ]
 }
 
 async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {

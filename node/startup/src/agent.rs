@@ -16,9 +16,9 @@ use carrack_agent::{
     file_feed::FileFeed,
     join::{AgentJoinError, join},
     leaf_cache::LeafCache,
-    registration,
+    registration::{self, KeyStatus},
     remote_leaf_source::RemoteLeafSource,
-    server_connection::ServerLink,
+    server_connection::{AgentRejected, ServerLink},
     services::{CheckTargets, Services},
     state_cache::StateCache,
     traffic_report::report,
@@ -40,7 +40,7 @@ use carrack_base::{
     local_sockets::{LocalSockets, UnixSockets},
     log,
     log_limiter::LogLimiter,
-    network::{Network, Tcp},
+    network::{Listen, Network, Tcp},
     open_files::OpenFileLimit,
     system::{SystemClock, SystemEntropy},
     telemetry::{labels::Port, metrics::Metrics, traffic::Traffic},
@@ -114,7 +114,7 @@ pub struct AgentOptions {
     /// The directory that holds the agent's key and identity.
     pub data_dir: PathBuf,
     /// The loopback address of the HTTP API for the workloads on this host.
-    pub http: SocketAddr,
+    pub http: Option<SocketAddr>,
     /// The loopback address of the same API over TLS.
     pub https: Option<SocketAddr>,
     /// The maximum number of HTTP connections. `None` allows as many as carrack's and the system's limits permit.
@@ -196,8 +196,17 @@ impl Agent {
         servers: Vec<String>,
         ports: &AgentPorts,
     ) -> Result<bool, AgentStartError> {
+        Ok(Self::probe_key(data_dir, servers, ports).await? == Some(KeyStatus::Rejected))
+    }
+
+    /// Presents the key in `data_dir` to the servers. Returns `None` if the agent has not joined.
+    pub async fn probe_key(
+        data_dir: &Path,
+        servers: Vec<String>,
+        ports: &AgentPorts,
+    ) -> Result<Option<KeyStatus>, AgentStartError> {
         let directory = AgentDirectory::open(data_dir, &ports.open_storage)?;
-        let Some((_, mut contacts)) = directory.joined()? else { return Ok(false) };
+        let Some((_, mut contacts)) = directory.joined()? else { return Ok(None) };
         contacts.servers.extend(servers);
 
         let identity = Arc::new(ServerIdentity::default());
@@ -205,7 +214,7 @@ impl Agent {
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
 
-        Ok(registration::is_rejected(&contacts, &identity, &ports.network, &clock).await)
+        Ok(Some(registration::probe_key(&contacts, &identity, &ports.network, &clock).await))
     }
 
     /// Discards the identity and the key in `data_dir`, so that the next start joins as a new agent.
@@ -214,8 +223,7 @@ impl Agent {
     }
 
     async fn join_and_run(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {
-        if let Some(address) =
-            options.https.into_iter().chain([options.http]).find(|address| !address.ip().is_loopback())
+        if let Some(address) = options.https.into_iter().chain(options.http).find(|address| !address.ip().is_loopback())
         {
             return Err(AgentStartError::NotLoopback(address));
         }
@@ -224,8 +232,7 @@ impl Agent {
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
 
-        let listener = ports.network.listen(options.http).await;
-        let listener = listener.map_err(|source| AgentStartError::Listen { address: options.http, source })?;
+        let listener = bind_http(&*ports.network, options.http).await?;
         let https_listener = bind_optional(&*ports.network, Port::Https, options.https).await?;
 
         let (identity, contacts) = load_or_join(&options, &directory, &ports, &clock).await?;
@@ -272,7 +279,7 @@ impl Agent {
 
         let api_state = Arc::new(AgentApiState {
             identity: identity.clone(),
-            address: options.http,
+            address: options.http.or(options.https),
             state_cache: state_cache.clone(),
             leaves: leaves.clone(),
             registry,
@@ -332,7 +339,9 @@ impl Agent {
             tasks.spawn(serve::serve(router, accepted, stop.subscribe(), api_state.entropy.clone()));
         };
 
-        serve_api(Acceptor::plain(Port::Http, limits, metrics.clone()), listener);
+        if let Some(listener) = listener {
+            serve_api(Acceptor::plain(Port::Http, limits, metrics.clone()), listener);
+        }
         if let Some((listener, problem)) = https_listener.zip(api_state.https_problem.as_ref()) {
             // After the timeout, `/readyz` and the log report why the certificate is missing.
             let _ = timeout(HTTPS_CERTIFICATE_TIMEOUT, problem.subscribe().wait_for(Option::is_none)).await;
@@ -393,12 +402,19 @@ impl Agent {
 
     /// Starts serving workload identities to local programs on the agent's Unix socket.
     pub fn serve_socket(&self, settings: SocketSettings, ports: &AgentPorts) -> Result<(), AgentStartError> {
-        let SocketSettings { path, auth_method, bearer_token_file, pod_auth_method, identifies_units, allowed_cgroups } =
-            settings;
+        let SocketSettings {
+            path,
+            auth_method,
+            bearer_token_file,
+            is_sidecar,
+            pod_auth_method,
+            identifies_units,
+            allowed_cgroups,
+        } = settings;
         let method = auth_method.to_string();
         let pod_method = pod_auth_method.map(|name| name.to_string());
         let authentication = match bearer_token_file {
-            Some(token_file) => CallerAuthentication::Platform { method, token_file },
+            Some(token_file) => CallerAuthentication::Platform { method, token_file, is_sidecar },
             None => CallerAuthentication::Kernel { method, pod_method, identifies_units, allowed_cgroups },
         };
 
@@ -426,6 +442,11 @@ impl Agent {
             self.api_state.entropy.clone(),
         ));
         Ok(())
+    }
+
+    /// Waits until the agent cannot reconnect without joining again.
+    pub async fn wait_for_rejection(&self) -> AgentRejected {
+        self.api_state.link.wait_for_rejection().await
     }
 
     /// Logs the stopped agent out, deregisters it, and deletes its identity from the data directory.
@@ -461,6 +482,14 @@ impl Drop for Agent {
         // The tasks stop in any order, so the reporter could otherwise observe the socket's streams closing.
         self.api_state.registry.close();
     }
+}
+
+async fn bind_http(
+    network: &dyn Network,
+    address: Option<SocketAddr>,
+) -> Result<Option<Box<dyn Listen>>, AgentStartError> {
+    let Some(address) = address else { return Ok(None) };
+    network.listen(address).await.map(Some).map_err(|source| AgentStartError::Listen { address, source })
 }
 
 async fn load_or_join(

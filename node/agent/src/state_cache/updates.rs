@@ -142,6 +142,12 @@ impl StateCache {
         self.contact.send_modify(|contact| contact.removal = Some(message));
     }
 
+    /// Waits until a server has reported that it no longer accepts this agent's key.
+    pub(crate) async fn wait_for_removal(&self) {
+        // The channel cannot close, because `self` holds its sender.
+        let _ = self.contact.subscribe().wait_for(|contact| contact.removal.is_some()).await;
+    }
+
     /// Records that no server is connected.
     pub(crate) fn record_disconnect(&self, error: String) {
         self.lock().asks = None;

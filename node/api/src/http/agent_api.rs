@@ -69,8 +69,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The state that the agent's API handlers share.
 pub struct AgentApiState {
     pub identity: AgentIdentity,
-    /// The address of the HTTP listener.
-    pub address: SocketAddr,
+    /// The address of the HTTP listener, or else of the HTTPS listener.
+    pub address: Option<SocketAddr>,
     pub state_cache: Arc<StateCache>,
     pub leaves: Arc<LeafCache>,
     /// The service instances that are registered with this agent.

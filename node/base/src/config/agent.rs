@@ -13,6 +13,7 @@ pub use super::files::AgentFiles;
 use super::{
     ConfigError, HostPort, Layers, LoadedConfig, LogSettings, Source, files,
     key::{AGENT, SEPARATOR},
+    layers::MergedSettings,
     listeners, load_as,
     networks::Networks,
     read::Reader,
@@ -22,6 +23,8 @@ use crate::cgroup::AllowedCgroup;
 
 /// The setting value that disables a listener.
 const OFF: &str = "off";
+/// The socket on which a sidecar agent listens, and to which proxies connect, by default.
+pub const DEFAULT_SOCKET: &str = "/run/carrack/agent.sock";
 /// Maximum length of a Unix socket path: the size of `sun_path` (unix(7)) without its terminating zero. It is smaller
 /// on macOS and the BSDs.
 pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
@@ -37,8 +40,8 @@ pub struct AgentConfig {
     pub advertise_address: Option<IpAddr>,
     /// The networks that health checks may connect to, besides the agent's own host.
     pub check_networks: Networks,
-    /// Loopback address of the HTTP API for local workloads.
-    pub http: SocketAddr,
+    /// Loopback address of the HTTP API for local workloads, or `None` if it is disabled.
+    pub http: Option<SocketAddr>,
     /// Loopback address of the same API over TLS, or `None` if it is disabled.
     pub https: Option<SocketAddr>,
     /// Maximum number of connections to the HTTP listener. If `None`, it is the highest that carrack and the operating
@@ -69,6 +72,8 @@ pub struct SocketSettings {
     pub auth_method: Name,
     /// File with the pod's platform-signed token. If `None`, callers are identified by the socket's peer credentials.
     pub bearer_token_file: Option<PathBuf>,
+    /// Whether callers log in with the credential of this sidecar agent, so that their tokens are deleted with it.
+    pub is_sidecar: bool,
     /// The auth method for callers in pods. If `None`, pods are not identified.
     pub pod_auth_method: Option<Name>,
     pub identifies_units: bool,
@@ -83,6 +88,7 @@ impl SocketSettings {
             path,
             auth_method,
             bearer_token_file: None,
+            is_sidecar: false,
             pod_auth_method: None,
             identifies_units: false,
             allowed_cgroups: Vec::new(),
@@ -113,7 +119,8 @@ impl AgentConfig {
         if let Some(address) = https.flatten() {
             require_loopback(reader, "listen.https", address);
         }
-        let all = [("listen.http", http), ("listen.https", https.flatten()), ("listen.metrics", metrics.flatten())];
+        let all =
+            [("listen.http", http.flatten()), ("listen.https", https.flatten()), ("listen.metrics", metrics.flatten())];
         listeners::refuse_shared_ports(reader, &all);
 
         let leaf_key_kind = reader.read("leaf_key_type", "use ec-p256, which every peer supports", parse_leaf_key_type);
@@ -146,7 +153,7 @@ impl AgentConfig {
         values.push(("short_chains", toml::Value::Boolean(self.has_short_chains)));
         values.extend(files::to_toml_value(&self.files).map(|files| (files::TABLES, files)));
 
-        values.push(("listen.http", text(&self.http)));
+        values.push(("listen.http", self.http.map_or_else(|| text(&OFF), |address| text(&address))));
         values.extend(show::connections(self.http_connections).map(|limit| ("listen.http_connections", limit)));
         values.extend(show::names(&self.http_names).map(|names| ("listen.http_names", names)));
         for (name, address) in [("listen.https", self.https), ("listen.metrics", self.metrics)] {
@@ -229,6 +236,7 @@ fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
         path,
         auth_method: method?,
         bearer_token_file,
+        is_sidecar: false,
         pod_auth_method,
         identifies_units: identifies_units?,
         allowed_cgroups: allowed_cgroups?,
@@ -275,19 +283,15 @@ fn parse_socket_address(text: &str) -> Result<PathBuf, &'static str> {
     Ok(path)
 }
 
-fn http(reader: &mut Reader) -> Option<SocketAddr> {
+/// Returns `Some(None)` if the HTTP listener is disabled.
+fn http(reader: &mut Reader) -> Option<Option<SocketAddr>> {
     const NAME: &str = "listen.http";
-    let remedy = "use an IP address and a port, such as 127.0.0.1:8500";
-    let address = reader.read(NAME, remedy, |text| match text.parse::<SocketAddr>() {
-        Ok(address) if address.port() == 0 => {
-            Err("port 0 is not allowed, because the port would change on every start")
-        }
-        Ok(address) => Ok(address),
-        Err(_) => Err("expected an IP address with a port"),
-    })?;
+    let listener = listeners::listener(reader, NAME, None)?;
 
-    require_loopback(reader, NAME, address);
-    Some(address)
+    if let Some(address) = listener {
+        require_loopback(reader, NAME, address);
+    }
+    Some(listener)
 }
 
 fn require_loopback(reader: &mut Reader, name: &'static str, address: SocketAddr) {
@@ -304,9 +308,49 @@ pub fn load_agent(layers: &Layers) -> Result<LoadedConfig<AgentConfig>, ConfigEr
     Ok(loaded)
 }
 
+/// Like [`load_agent`], but with the defaults of a sidecar that logs in with `auth_method` and `bearer_token_file`.
+pub fn load_sidecar(
+    mut layers: Layers,
+    auth_method: &str,
+    bearer_token_file: &Path,
+) -> Result<LoadedConfig<AgentConfig>, ConfigError> {
+    let defaults = [
+        // The pod's application may need any port.
+        ("listen.http", OFF.to_owned()),
+        ("listen.socket", DEFAULT_SOCKET.to_owned()),
+        ("socket.auth_method", auth_method.to_owned()),
+        ("socket.bearer_token_file", bearer_token_file.display().to_string()),
+    ];
+    let configured = MergedSettings::read(&layers, &AGENT)?.settings;
+    layers.flags.extend(defaults.into_iter().filter(|(name, _)| !configured.contains_key(name)));
+
+    let mut loaded = load_agent(&layers)?;
+    if let Some(socket) = &mut loaded.config.socket {
+        socket.is_sidecar = socket.auth_method.as_str() == auth_method;
+    }
+    Ok(loaded)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_configured_value_overrides_the_defaults_of_a_sidecar() {
+        let load = |layers| load_sidecar(layers, "k8s", Path::new("/token")).unwrap().config;
+
+        let config = load(Layers::default());
+        let socket = config.socket.unwrap();
+        assert_eq!(config.http, None);
+        assert_eq!(socket.path, Path::new(DEFAULT_SOCKET));
+        assert_eq!(socket.bearer_token_file.unwrap(), Path::new("/token"));
+        assert!(socket.is_sidecar);
+
+        let environment = [("CARRACK_AGENT_SOCKET_AUTH_METHOD".into(), "other".into())].into();
+        let socket = load(Layers { environment, ..Layers::default() }).socket.unwrap();
+        assert_eq!(socket.auth_method.as_str(), "other");
+        assert!(!socket.is_sidecar);
+    }
 
     #[test]
     fn advertise_address_is_a_unicast_ip_address() {

@@ -149,7 +149,7 @@ impl Dev {
 
         let options = AgentOptions {
             data_dir,
-            http,
+            http: Some(http),
             https: None,
             http_connections: None,
             http_names: Vec::new(),

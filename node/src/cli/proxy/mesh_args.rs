@@ -9,7 +9,10 @@ use std::{
 };
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError};
-use carrack_base::{address::Address, config::agent::socket_path};
+use carrack_base::{
+    address::Address,
+    config::agent::{DEFAULT_SOCKET, socket_path},
+};
 use carrack_proxy::{ParseUpstreamError, SniRequired, Upstream, UpstreamTarget};
 use clap::Args;
 
@@ -21,7 +24,6 @@ use crate::cli::{
 
 /// The standard environment variable in which SPIFFE Workload API clients look for the socket.
 pub(crate) const SOCKET_VARIABLE: &str = "SPIFFE_ENDPOINT_SOCKET";
-const SOCKET: &str = "/run/carrack/agent.sock";
 
 /// A sidecar proxy's inbound listener, upstreams and agent socket.
 #[derive(Clone, Debug, Args)]
@@ -114,7 +116,7 @@ impl MeshArgs {
         }
 
         if self.socket.as_deref() == Some("") && environment.get(SOCKET_VARIABLE).is_some_and(|path| !path.is_empty()) {
-            output.warning(&format!("--socket is empty and overrides {SOCKET_VARIABLE}, so {SOCKET} is used"));
+            output.warning(&format!("--socket is empty and overrides {SOCKET_VARIABLE}, so {DEFAULT_SOCKET} is used"));
         }
     }
 
@@ -146,7 +148,7 @@ impl MeshArgs {
     pub(crate) fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
         let configured =
             self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());
-        let text = configured.map_or(SOCKET, String::as_str);
+        let text = configured.map_or(DEFAULT_SOCKET, String::as_str);
 
         let path = socket_path(text);
         if !path.is_absolute() {
@@ -177,7 +179,7 @@ mod tests {
             |flag: Option<&str>, environment| arguments(flag).socket(environment).unwrap().display().to_string();
         let empty = BTreeMap::new();
 
-        assert_eq!(resolve(None, &empty), SOCKET);
+        assert_eq!(resolve(None, &empty), DEFAULT_SOCKET);
         assert_eq!(resolve(None, &environment), "/srv/a.sock");
         assert_eq!(resolve(Some("/srv/b.sock"), &environment), "/srv/b.sock");
         assert_eq!(resolve(Some("unix:/srv/b.sock"), &environment), "/srv/b.sock");

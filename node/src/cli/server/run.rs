@@ -1,10 +1,13 @@
 //! Runs the long-lived commands in this process: `carrack server`, `agent`, `proxy`, `gateway` and `dev`.
 
+mod agent;
 mod ignored_settings;
+mod sidecar;
 
 use std::{
     io::{IsTerminal, Write},
     net::SocketAddr,
+    num::NonZeroU8,
     sync::Arc,
     time::Duration,
 };
@@ -17,19 +20,17 @@ use carrack_base::{
 };
 use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts};
 use carrack_server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown};
-use carrack_startup::{
-    Agent, AgentPorts, GatewayOptions, MonitoringServer, RunningGateway, Server, StartError, StartMode,
-};
+use carrack_startup::{GatewayOptions, MonitoringServer, RunningGateway, Server, StartError, StartMode};
 use indicatif::ProgressBar;
 use tokio::time::timeout;
 
+pub(in crate::cli) use self::{agent::agent, sidecar::sidecar};
 use super::{
     DevArgs, ServerArgs,
     signals::{ConfigReloader, ReloadSignal, ShutdownSignals},
     systemd,
 };
 use crate::cli::{
-    agent::{AgentArgs, AgentLogin},
     dev,
     dev::{DevOptions, Progress},
     error::CliError,
@@ -121,84 +122,19 @@ async fn start_server(
     }
 }
 
-/// Runs an agent until SIGINT or SIGTERM.
-pub(in crate::cli) fn agent(
-    arguments: &AgentArgs,
-    login: Option<&AgentLogin>,
-    output: &mut (dyn Write + Send),
-) -> Result<(), CliError> {
-    let (loaded, options) = arguments.resolve(login.map(|login| &login.token))?;
-    let config_arguments = arguments.config.clone();
-    let read = Arc::new(move || config_arguments.load());
-    let reloader = ConfigReloader { started: loaded.clone(), read, log: |config| &config.log };
-
-    start_logs(&loaded.config.log)?;
-    for warning in &loaded.warnings {
-        tracing::warn!("{warning}");
-    }
-    for warning in login.iter().flat_map(|login| &login.warnings) {
-        tracing::warn!("{warning}");
-    }
-    harden_process();
-    OpenFileLimit::raise();
-
-    runtime()?.block_on(async {
-        let reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
-        let ports = AgentPorts::for_host();
-        systemd::start_watchdog();
-        let agent = Agent::start(options, ports.clone()).await?;
-        // The agent already serves its API, so a SIGTERM must now stop it cleanly.
-        let shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
-
-        if let Some(address) = loaded.config.metrics {
-            agent.serve_metrics(address, &ports).await?;
-        }
-        agent.start_leaf_files(loaded.config.files.clone(), &ports);
-        agent.report_traffic();
-        if let Some(socket) = loaded.config.socket.clone() {
-            agent.serve_socket(socket, &ports)?;
-        }
-
-        let identity = agent.identity();
-        let http = loaded.config.http;
-        let https_line = loaded.config.https.map(|https| format!("HTTPS API on https://{https}\n"));
-        let socket_line =
-            loaded.config.socket.as_ref().map(|socket| format!("socket {}\n", visible(&socket.path.to_string_lossy())));
-        let text = format!(
-            "agent of {} in datacenter {}, trust domain {}\nHTTP API on http://{http}\n{}{}",
-            identity.node,
-            identity.datacenter,
-            identity.trust_domain,
-            https_line.unwrap_or_default(),
-            socket_line.unwrap_or_default(),
-        );
-        let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
-        written.map_err(|source| setup("standard output", source))?;
-        systemd::ready(text.lines().next().unwrap_or_default());
-
-        reloads.reload_until_shutdown(shutdown, &reloader, async || ()).await;
-
-        tracing::info!("stopping");
-        agent.stop().await;
-        if arguments.leave_on_stop {
-            agent.leave().await;
-        }
-        Ok(())
-    })
-}
-
 /// Runs a service's sidecar proxy until SIGINT or SIGTERM.
 pub(crate) fn proxy(
     options: &ProxyOptions,
     monitoring_address: Option<SocketAddr>,
     drain_timeout: Duration,
+    threads: Option<NonZeroU8>,
     on_ready: &mut (dyn FnMut(&Name) -> std::io::Result<()> + Send),
 ) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     harden_process();
     OpenFileLimit::raise();
 
-    let runtime = runtime()?;
+    let runtime = runtime_with_threads(threads)?;
     let result = runtime.block_on(async {
         // The proxy has nothing to reload, but SIGHUP must not terminate it.
         let _reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
@@ -284,8 +220,17 @@ pub(crate) fn start_logs(settings: &LogSettings) -> Result<(), CliError> {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("carrack").build();
-    runtime.map_err(|source| setup("the async runtime", source))
+    runtime_with_threads(None)
+}
+
+/// `None` starts one worker thread per CPU.
+fn runtime_with_threads(threads: Option<NonZeroU8>) -> Result<tokio::runtime::Runtime, CliError> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if let Some(threads) = threads {
+        builder.worker_threads(threads.get().into());
+    }
+
+    builder.enable_all().thread_name("carrack").build().map_err(|source| setup("the async runtime", source))
 }
 
 fn setup(what: &'static str, source: std::io::Error) -> CliError {

@@ -44,7 +44,12 @@ impl ConfigArgs<AnyFlags> {
 impl ConfigArgs<AgentFlags> {
     /// Loads the configuration from the file, environment and flags.
     pub fn load(&self) -> Result<LoadedConfig<AgentConfig>, ConfigError> {
-        load_agent(&Layers::from_environment(self.config.clone(), self.settings.0.clone()))
+        load_agent(&self.layers())
+    }
+
+    /// Returns the configuration layers: file, environment and flags.
+    pub fn layers(&self) -> Layers {
+        Layers::from_environment(self.config.clone(), self.settings.0.clone())
     }
 }
 

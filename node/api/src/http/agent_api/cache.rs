@@ -25,7 +25,7 @@ pub(super) async fn about(request: AgentRequestContext) -> Result<Response, Http
 
     let primary = request.api_state.state_cache.bundle().map(|bundle| bundle.update.primary.to_string());
 
-    let address = request.api_state.address.to_string();
+    let address = request.api_state.address.map(|address| address.to_string()).unwrap_or_default();
     let datacenter = identity.datacenter.as_str();
     let mut member = gossip_member(&identity.node, &address, "node", datacenter, MemberStatus::Alive);
     member.tags.insert("build".into(), VERSION.into());
