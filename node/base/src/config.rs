@@ -11,6 +11,7 @@ mod backup;
 mod files;
 mod formation;
 mod https;
+mod inject;
 pub mod key;
 pub mod key_encryption;
 pub mod layers;
@@ -42,6 +43,7 @@ use carrack_authority::{
 };
 pub use formation::{FormationSettings, local_address_for, trust_domain_problem};
 pub use https::{CertificateFiles, HttpsSettings};
+pub use inject::InjectConfig;
 pub use layers::Layers;
 pub use problem::{ConfigError, Problem, Source};
 pub use validate::{AUTO, UNLIMITED, level as log_level};
@@ -92,6 +94,7 @@ pub struct Config {
     pub linkerd: LinkerdSettings,
     /// The auth method that authenticates Istio proxies. Defaults to the oldest method of type `kubernetes`.
     pub istio_auth_method: Option<Name>,
+    pub inject: InjectConfig,
     /// How other trust domains poll the trust bundle.
     pub bundle: BundleSettings,
     /// How JWT-SVIDs are signed.

@@ -86,7 +86,7 @@ impl Key {
     /// Returns `true` if the setting accepts several values. They are given as a repeated flag, a TOML array, or one
     /// string delimited by [`SEPARATOR`].
     pub fn is_list(&self) -> bool {
-        [ADDRESSES, CGROUPS, NAMES, NETWORKS, RECIPIENTS].contains(&self.form)
+        [ADDRESSES, CGROUPS, NAMES, NAMESPACES, NETWORKS, RECIPIENTS].contains(&self.form)
     }
 }
 
@@ -98,6 +98,8 @@ const SWITCH: &str = "true|false";
 pub(super) const ADDRESSES: &str = "HOST[:PORT]";
 /// The value placeholder of a list of host names.
 pub(super) const NAMES: &str = "NAME_OR_IP";
+/// The value placeholder of a list of Kubernetes namespaces.
+const NAMESPACES: &str = "NAMESPACE";
 /// The form of a list of cgroup paths.
 const CGROUPS: &str = "CGROUP";
 /// The value placeholder of a list of IP networks.
@@ -147,7 +149,7 @@ keys! {
     "short_chains", "short-chains", SWITCH, "false":
         "Omit cross-signed and company CA certificates from the workloads' chains, as peers that use java-spiffe \
          require; every peer then needs the current trust bundle";
-    "listen.http", "listen-http", "IP:PORT", "127.0.0.1:8500":
+    "listen.http", "listen-http", "IP:PORT|off", "127.0.0.1:8500":
         "Address of the HTTP API for local workloads; loopback only";
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
         "Maximum concurrent connections to listen.http; auto: 65536, or fewer if the open file limit is lower";
@@ -276,6 +278,32 @@ keys! {
         "Kubernetes namespace of Linkerd's control plane, which is part of each proxy's identity name";
     "linkerd.auth_method", "linkerd-auth-method", "NAME", "":
         "Auth method of type kubernetes that authenticates Linkerd proxies; default: the oldest such method";
+    "inject.namespaces", "inject-namespace", NAMESPACES, "":
+        "Kubernetes namespace whose pods may join as restricted agents (carrack agent --sidecar); may be repeated";
+    "inject.auth_method", "inject-auth-method", "NAME", "kubernetes":
+        "Auth method of type kubernetes with which the pods of inject.namespaces log in";
+    "inject.image", "inject-image", "IMAGE", "":
+        "Container image of the injected sidecars; enables the admission webhook on listen.https";
+    "inject.image_pull_policy", "inject-image-pull-policy", "Always|IfNotPresent|Never", "":
+        "Pull policy of inject.image; default: chosen by Kubernetes";
+    "inject.server_url", "inject-server-url", "URL", "":
+        "URL at which injected agents reach listen.https; default: https://carrack.carrack.svc:8501";
+    "inject.service_name", "inject-service-name", "TEMPLATE", "":
+        "Form of the service names that the binding rules grant, used to expand the names in annotations; default: \
+         {name}.{namespace}";
+    "inject.cpu_request", "inject-cpu-request", "QUANTITY", "":
+        "CPU request of each injected sidecar; 0: none; default: 10m";
+    "inject.cpu_limit", "inject-cpu-limit", "QUANTITY", "":
+        "CPU limit of each injected sidecar; default: none";
+    "inject.memory_request", "inject-memory-request", "QUANTITY", "":
+        "Memory request of each injected sidecar; 0: none; default: 32Mi";
+    "inject.memory_limit", "inject-memory-limit", "QUANTITY", "":
+        "Memory limit of each injected sidecar; default: none";
+    "inject.ca_file", "inject-ca-file", "FILE", "":
+        "PEM certificates with which injected agents verify https.cert_file; default: the server CA, from the \
+         ConfigMap carrack-server-ca";
+    "inject.webhook", "inject-webhook", "NAME", "":
+        "MutatingWebhookConfiguration whose caBundle the leader keeps equal to the server CA";
     "advertise.address", "advertise-address", "HOST", "":
         "Host name or IP address at which other machines reach this server; default: listen.address, or on a \
          restart the recorded address";

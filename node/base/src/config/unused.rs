@@ -22,8 +22,24 @@ pub(super) fn server_warnings(loaded: &LoadedConfig, layers: &Layers) -> Vec<Str
     let unused = dependent.into_iter().filter(|(_, _, address)| address.is_none());
     let unused = unused.filter_map(|(name, listener, _)| loaded.no_effect_warning(name, &format!("{listener} is off")));
     unused
+        .chain(injection_warnings(loaded))
         .chain(misplaced_variables(layers, (&SERVER, "a server"), (&AGENT, "an agent"), &["CARRACK_AGENT_TOKEN"]))
         .collect()
+}
+
+fn injection_warnings(loaded: &LoadedConfig) -> impl Iterator<Item = String> {
+    let dependent = [
+        "inject.image_pull_policy",
+        "inject.server_url",
+        "inject.service_name",
+        "inject.cpu_request",
+        "inject.cpu_limit",
+        "inject.memory_request",
+        "inject.memory_limit",
+    ];
+
+    let unused = dependent.into_iter().filter(|_| loaded.config.inject.image.is_none());
+    unused.filter_map(|name| loaded.no_effect_warning(name, "inject.image is not set"))
 }
 
 pub(super) fn agent_warnings(loaded: &LoadedConfig<AgentConfig>, layers: &Layers) -> Vec<String> {

@@ -17,7 +17,7 @@ use carrack_authority::{
 
 use super::{
     AclSettings, AuditSettings, BackupSettings, BundleSettings, Config, FormationSettings, HostPort, HttpsSettings,
-    JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose, RaftSettings, Recovery, duration,
+    InjectConfig, JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose, RaftSettings, Recovery, duration,
     key::SEPARATOR,
     key_encryption::KeyEncryptionSettings,
     listeners::{GRPC_PORT, Listeners},
@@ -104,6 +104,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
 
     let linkerd = linkerd(reader);
     let istio_auth_method = auth_method(reader, "istio.auth_method");
+    let inject = InjectConfig::read(reader);
     let bundle = bundle(reader);
     let jwt = jwt(reader);
     let backup = backup(reader);
@@ -133,6 +134,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         default_intention_policy,
         linkerd: linkerd?,
         istio_auth_method: istio_auth_method?,
+        inject: inject?,
         bundle: bundle?,
         jwt: jwt?,
         backup: backup?,

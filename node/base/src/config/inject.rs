@@ -1,0 +1,108 @@
+//! The settings of pod agents and sidecar injection. The injector validates the values that only it uses.
+
+use std::{collections::BTreeSet, convert::Infallible, path::PathBuf};
+
+use carrack_authority::{redacted::Redacted, spiffe::Name};
+
+use super::{key::SEPARATOR, read::Reader};
+
+/// Maximum number of namespaces. The leader maintains a ConfigMap in each.
+const NAMESPACES_MAX: usize = 1_000;
+/// Kubernetes' limit on the length of a namespace name.
+const LABEL_BYTES_MAX: usize = 63;
+/// Kubernetes' limit on the length of other object names.
+const OBJECT_NAME_BYTES_MAX: usize = 253;
+
+/// A server's `inject.*` settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InjectConfig {
+    /// The Kubernetes namespaces whose pods may join as pod agents.
+    pub namespaces: BTreeSet<String>,
+    /// The only auth method that admits pod agents. It identifies the cluster that `namespaces` belong to.
+    pub auth_method: Name,
+    /// The sidecars' image. If `None`, this server does not serve the webhook.
+    pub image: Option<String>,
+    pub image_pull_policy: Option<String>,
+    pub server_url: Option<String>,
+    pub service_name: Option<String>,
+    pub cpu_request: Option<String>,
+    pub cpu_limit: Option<String>,
+    pub memory_request: Option<String>,
+    pub memory_limit: Option<String>,
+    /// The PEM certificates that injected agents trust instead of the server CA.
+    pub ca_file: Option<PathBuf>,
+    /// The MutatingWebhookConfiguration whose `caBundle` the leader maintains.
+    pub webhook: Option<String>,
+}
+
+impl InjectConfig {
+    pub(super) fn read(reader: &mut Reader) -> Option<Self> {
+        let remedy = "list each Kubernetes namespace by its name, such as shop";
+        let namespaces = reader.read("inject.namespaces", remedy, parse_namespaces);
+
+        let remedy = "use the name of an auth method, as shown by `carrack acl auth-method list`";
+        let auth_method = reader.read("inject.auth_method", remedy, |text| Name::parse("auth method", text));
+
+        let remedy = "use the name of a MutatingWebhookConfiguration";
+        let webhook = reader.read("inject.webhook", remedy, parse_object_name);
+
+        Some(Self {
+            namespaces: namespaces.unwrap_or_default(),
+            image: read_text(reader, "inject.image"),
+            image_pull_policy: read_text(reader, "inject.image_pull_policy"),
+            server_url: read_text(reader, "inject.server_url"),
+            service_name: read_text(reader, "inject.service_name"),
+            cpu_request: read_text(reader, "inject.cpu_request"),
+            cpu_limit: read_text(reader, "inject.cpu_limit"),
+            memory_request: read_text(reader, "inject.memory_request"),
+            memory_limit: read_text(reader, "inject.memory_limit"),
+            ca_file: reader.file("inject.ca_file"),
+            webhook,
+            auth_method: auth_method?,
+        })
+    }
+}
+
+fn read_text(reader: &mut Reader, name: &'static str) -> Option<String> {
+    reader.read(name, "", |text| Ok::<_, Infallible>(text.to_owned()))
+}
+
+fn parse_namespaces(text: &str) -> Result<BTreeSet<String>, String> {
+    let names = text.split(SEPARATOR).map(str::trim).filter(|name| !name.is_empty());
+    let names: BTreeSet<_> = names.map(str::to_owned).collect();
+
+    if let Some(invalid) = names.iter().find(|name| name.len() > LABEL_BYTES_MAX || !is_label(name)) {
+        return Err(format!("`{}` is not a valid name for a Kubernetes namespace", Redacted::new(invalid)));
+    }
+    if names.len() > NAMESPACES_MAX {
+        return Err(format!("{} namespaces are listed, but the limit is {NAMESPACES_MAX}", names.len()));
+    }
+    Ok(names)
+}
+
+fn parse_object_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.len() <= OBJECT_NAME_BYTES_MAX && text.split('.').all(is_label);
+    is_valid.then(|| text.to_owned()).ok_or("the value is not a valid name for a Kubernetes object")
+}
+
+fn is_label(text: &str) -> bool {
+    let has_valid_bytes = text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+    has_valid_bytes && !text.is_empty() && !text.starts_with('-') && !text.ends_with('-')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_kubernetes_names_are_accepted() {
+        assert_eq!(Vec::from_iter(parse_namespaces("shop, 42,shop,").unwrap()), ["42", "shop"]);
+        assert!(parse_namespaces("a.b").is_err());
+        assert!(parse_object_name("a.b").is_ok());
+
+        for invalid in ["*", "Shop", "-a", "a/b", "..", &"a".repeat(254)] {
+            assert!(parse_namespaces(invalid).is_err(), "{invalid}");
+            assert!(parse_object_name(invalid).is_err(), "{invalid}");
+        }
+    }
+}
