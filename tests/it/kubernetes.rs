@@ -373,7 +373,8 @@ fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
         .run_until_exit(None)
         .output_or_reason()
         .expect_err("the agent joined although no binding rule grants a node identity");
-    assert!(refused.contains("--bind-type node --bind-name '${pod.uid}'"), "{refused}");
+    assert!(refused.contains("start it with --sidecar"), "{refused}");
+    assert!(refused.contains("--bind-type node --bind-name '${pod.node}'"), "{refused}");
 
     let rule = json!({ "AuthMethod": "k8s", "BindType": "node", "BindName": "${pod.node}",
         "Selector": "serviceaccount.namespace == shop and pod.name == \"web-1\"" });

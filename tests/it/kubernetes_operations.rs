@@ -201,7 +201,7 @@ fn a_displaced_or_removed_agent_logs_in_again_when_restarted() {
     let selector = r#"serviceaccount.namespace == "shop" and serviceaccount.name == "web""#;
     let advice = first.run_until_exit(None).errors;
     assert!(
-        advice.contains(&format!("--selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'")),
+        advice.contains(&format!("--selector '{selector}' --bind-type node --bind-name '${{pod.node}}'")),
         "{advice}"
     );
 

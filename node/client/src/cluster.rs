@@ -94,6 +94,9 @@ pub struct AgentEntry {
     pub bundle_revision: Option<u64>,
     /// The feature level that the agent supports.
     pub feature_level: u32,
+    /// The pod of a pod agent, as `namespace/name`. Omitted for other agents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<String>,
 }
 
 /// The cluster time, compared with the servers' clocks.

@@ -8,6 +8,7 @@ pub mod acknowledge;
 pub mod connections;
 pub mod overdue_agents;
 pub mod party_reports;
+pub mod pod_quota;
 pub mod shared_messages;
 pub mod topics;
 pub mod traffic;

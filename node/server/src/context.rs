@@ -17,6 +17,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::{
+    config::InjectConfig,
     data_directory::DataDirectory,
     keys::secret::KeyFactory,
     telemetry::{metrics::Metrics, traffic::Traffic},
@@ -80,6 +81,8 @@ pub struct ServerContext {
     pub providers: Providers,
     /// The settings and certificate of the Linkerd identity listener. `None` if that listener is disabled.
     pub linkerd: Option<Arc<LinkerdListener>>,
+    /// The settings that admit pod agents.
+    pub inject: InjectConfig,
     pub metrics: Arc<Metrics>,
     /// The service that issues leaf certificates.
     pub issuance_service: Arc<IssuanceService>,

@@ -6,6 +6,7 @@ pub mod denial_history;
 pub mod lingering_leaves;
 pub mod meshes;
 pub mod metrics_task;
+pub(crate) mod pod_names;
 mod postdated_leaves;
 pub mod reports;
 pub mod supplied_certificates;

@@ -181,7 +181,9 @@ async fn pod_logs_in_with_a_service_account_token_and_gets_its_service_leaf() {
     // The error does not echo a secret that was pasted as the auth method's name.
     let secret = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
     let body = json!({ "AuthMethod": secret, "BearerToken": "x.y.z" });
-    for path in ["/v1/acl/login", "/v1/carrack/agent-login", &format!("/v1/auth/{secret}/login")] {
+    for path in
+        ["/v1/acl/login", "/v1/carrack/agent-login", "/v1/carrack/pod-agent-login", &format!("/v1/auth/{secret}/login")]
+    {
         let body = if path.contains("/v1/auth/") { json!({ "jwt": "x.y.z", "role": "x" }) } else { body.clone() };
         let refused = datacenter.ask("POST", path).json(&body).expect(403).await.text;
         assert!(refused.contains("36 characters, not repeated here") && !refused.contains(secret), "{refused}");

@@ -47,6 +47,7 @@ async fn every_route_handles_namespaces_as_the_route_table_declares() {
         "/v1/carrack/ui/link",
         "/v1/carrack/ui/sign-in",
         "/v1/carrack/agent-login",
+        "/v1/carrack/pod-agent-login",
         "/v1/carrack/sign",
         "/v1/carrack/dns-delegation/{name}",
         "/v1/auth/token/revoke-self",

@@ -75,6 +75,7 @@ async fn every_route_rejects_a_caller_without_its_permission() {
         "/v1/catalog/datacenters",
         "/v1/carrack/openapi.json",
         "/v1/carrack/agent-login",
+        "/v1/carrack/pod-agent-login",
         "/v1/carrack/bundle",
         "/v1/sys/health",
         "/v1/auth/{name}/login",

@@ -4,6 +4,7 @@
 mod crls;
 mod instance_reports;
 mod large_updates;
+pub(super) mod pod_restrictions;
 mod readable_topics;
 mod stream;
 mod token_lookups;
@@ -18,7 +19,10 @@ use carrack_authority::{
     audit::Actor,
     id::FeatureLevel,
     issuance::{HolderId, RELEASE_BATCH_MAX},
-    levels::readers::{Reader, level_from_wire},
+    levels::{
+        POD_AGENTS,
+        readers::{Reader, level_from_wire},
+    },
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     traffic::{DECIDER_BYTES_MAX, FLOWS_PER_REPORT_MAX},
     x509::csr::{CsrLimits, VerifiedCsr},
@@ -43,6 +47,7 @@ use carrack_server::{
         login::{
             leave::release_commands,
             node_pods::log_in_pod,
+            pod_agent::require_host_agent,
             unix::{HostProgram, log_in_program},
         },
     },
@@ -50,6 +55,7 @@ use carrack_server::{
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
+use self::pod_restrictions::{PodQuotas, check_own_certificates, pod_of, retain_own_traffic};
 use super::certificates::{TOKEN_LOOKUP_TIMEOUT, TOKEN_LOOKUPS_MAX, issue_error_status};
 use crate::{
     audited_rpc,
@@ -71,6 +77,7 @@ pub(super) struct AgentsService {
     large_updates: Arc<large_updates::LargeUpdates>,
     crl_reports: Semaphore,
     report_reader: instance_reports::ReportReader,
+    pod_quotas: Arc<PodQuotas>,
 }
 
 impl AgentsService {
@@ -82,6 +89,7 @@ impl AgentsService {
             large_updates: Arc::default(),
             crl_reports: Semaphore::new(crls::REPORTS_MAX),
             report_reader: instance_reports::ReportReader::new(),
+            pod_quotas: Arc::new(PodQuotas::new()),
         }
     }
 
@@ -140,6 +148,12 @@ impl AgentsService {
 
     /// Issues the agent's own certificate. The certificate is returned only after its record is committed.
     async fn issue_agent_certificate(&self, node: &Name, csr: Vec<u8>) -> Result<Response<OwnCertificate>, Status> {
+        let pod = self.context.replica.state().state.cluster().pod_of_agent(node).cloned();
+        let _pod_permit = self.pod_quotas.renewals.try_acquire(pod.as_ref())?;
+        if pod.is_some() {
+            check_own_certificates(&self.context.replica.state().state, node)?;
+        }
+
         let granted = IssuanceCredential::Agent(node.clone());
         let holder = HolderId::Agent(node.clone());
         let slot = Some(OWN_SLOT.to_owned());
@@ -277,7 +291,8 @@ impl AgentsService {
         trail.set_actor(Actor::Agent(node.clone()));
         self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }, trail).await?;
         log::info!(%node, "an agent joined");
-        if let Some(former) = connected {
+        let is_pod_agent = self.context.replica.state().state.cluster().proven_pod(&public_key).is_some();
+        if let Some(former) = connected.filter(|_| !is_pod_agent) {
             log::error!(
                 %node, from = from.map(log::display), %former,
                 "an agent has joined under the name of a running agent; the older agent can no longer serve \
@@ -329,6 +344,8 @@ impl AgentsService {
     async fn log_in(&self, request: Request<Caller>) -> Result<Response<LoggedIn>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
+        self.authorize_caller_login(&agent, &trail)?;
+
         let Caller { auth_method, uid, gid, user, group, path, systemd_unit } = request.into_inner();
         let program = HostProgram { auth_method, uid, gid, user, group, path, systemd_unit };
 
@@ -339,10 +356,20 @@ impl AgentsService {
     async fn log_in_pod(&self, request: Request<PodCaller>) -> Result<Response<LoggedIn>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
+        self.authorize_caller_login(&agent, &trail)?;
+
         let PodCaller { auth_method, pod_uid } = request.into_inner();
 
         let session = rpc_session(self.api_state.clone(), trail.clone());
         self.finish_login(&trail, log_in_pod(&session, &agent, &auth_method, &pod_uid).await)
+    }
+
+    /// Refuses a pod agent, and records the refusal in the audit log.
+    fn authorize_caller_login(&self, agent: &Agent, trail: &RequestTrail) -> Result<(), Status> {
+        let Err(error) = require_host_agent(&self.context.replica.state().state, agent) else { return Ok(()) };
+
+        trail.set_actor(Actor::Agent(agent.node.clone()));
+        self.finish_login(trail, Err(error)).map(drop)
     }
 
     fn finish_login(
@@ -366,12 +393,16 @@ impl AgentsService {
 
     async fn report(&self, request: Request<Traffic>) -> Result<Response<Nothing>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
-        let flows =
+        let mut flows =
             traffic_from_wire(request.into_inner()).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if flows.len() > FLOWS_PER_REPORT_MAX || flows.iter().any(|flow| flow.decider.len() > DECIDER_BYTES_MAX) {
             return Err(Status::invalid_argument(format!(
                 "a traffic report may contain at most {FLOWS_PER_REPORT_MAX} service pairs"
             )));
+        }
+
+        if pod_of(&agent, &self.context)?.is_some() {
+            retain_own_traffic(&self.context.replica.state().state, &agent.node, &mut flows);
         }
 
         log::debug!(agent = %agent.node, pairs = flows.len(), "received a traffic report from an agent");
@@ -399,21 +430,27 @@ impl AgentsService {
             return Err(Status::unavailable(reason));
         }
 
+        let pod = pod_of(&agent, &self.context)?;
+        let pod_permit = self.pod_quotas.streams.try_acquire(pod.as_ref())?;
+
         let reads = request.metadata().get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let reads = level_from_wire(reads.unwrap_or_default());
+        // One agent with a lower level would block features for the whole datacenter.
+        let reads = if pod.is_some() { reads.max(POD_AGENTS) } else { reads };
         self.record_level(&agent, reads).await;
 
         let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
         let address = address.ok_or_else(|| Status::internal("the connection has no peer address"))?;
         let key = agent.public_key;
         let agents = &self.context.agents;
-        let presence = agents.register_stream(key, &agent.node, address, agent_process_id(request.metadata()));
+        // Pod agents are not checked for clones, so that a tenant cannot fill the table of suspected clones.
+        let process = if pod.is_some() { 0 } else { agent_process_id(request.metadata()) };
+        let presence = agents.register_stream(key, &agent.node, address, process);
         // Wait for the other servers to report any cloned agent with this key, so that this process's first leaf does
         // not supersede the clone's leaf.
         agents.wait_until_announced(&key).await;
 
-        let limits = (self.lookups.clone(), self.large_updates.clone());
-        let agent_stream = stream::AgentStream::new(self.context.clone(), limits, (agent, presence), reads);
+        let agent_stream = stream::AgentStream::new(self, (agent, presence), (pod, pod_permit), reads);
         let applied = self.context.replica.state();
         let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
         let stream: RpcStream<FollowResponse> = Box::pin(agent_stream.run(request.into_inner()));

@@ -15,6 +15,7 @@ use carrack_client::{
 };
 use carrack_server::{
     audit::trail::RequestTrail,
+    enroll::agent_token::AgentProof,
     service::login::{self, LoginResult, LoginScope},
 };
 
@@ -42,7 +43,13 @@ pub(crate) async fn login(request: RequestContext, body: LoginRequest) -> Reply<
 /// `POST /v1/carrack/agent-login`
 pub(crate) async fn agent_login(request: RequestContext, body: LoginRequest) -> Reply<JoinToken> {
     let (name, proven) = login::agent::bound_node(&request, &body).await?;
-    agent_token(&request, name, proven, JOIN_TOKEN_TTL).await
+    agent_token(&request, name, proven.map(AgentProof::Node), JOIN_TOKEN_TTL).await
+}
+
+/// `POST /v1/carrack/pod-agent-login`
+pub(crate) async fn pod_agent_login(request: RequestContext, body: LoginRequest) -> Reply<JoinToken> {
+    let (name, pod) = login::pod_agent::bound_pod(&request, &body).await?;
+    agent_token(&request, name, Some(AgentProof::Pod(pod)), JOIN_TOKEN_TTL).await
 }
 
 /// `POST /v1/acl/logout`

@@ -455,6 +455,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&REMOVE_DATACENTER, OperatorWrite, federation::remove).audited("datacenter.remove"),
         route(&CREATE_AGENT_TOKEN, OperatorWrite, agents::create_token).audited("agent-token.create"),
         route(&LOG_IN_AGENT, Public, login::agent_login).audited("agent.login").any_namespace(),
+        route(&LOG_IN_POD_AGENT, Public, login::pod_agent_login).audited("agent.login").any_namespace(),
         route(&LIST_AGENTS, OperatorRead, agents::list).any_namespace().per_server(),
         route(&REMOVE_AGENT, OperatorWrite, agents::remove).audited("agent.remove"),
         route(&LIST_UNUSED_TOKENS, OperatorRead, one_time_tokens::list).any_namespace(),

@@ -114,6 +114,9 @@ endpoints! {
     /// Exchanges a platform credential for an agent's join token. The token is valid for 10 minutes. The auth method's
     /// binding rules must grant exactly one node identity.
     LOG_IN_AGENT: POST "/v1/carrack/agent-login" (LoginRequest) -> JoinToken;
+    /// Exchanges a pod's service account token for the join token of a restricted agent named `pod-UID`. The pod must
+    /// be in `inject.namespaces`, and `inject.auth_method` must grant it a service identity. Needs feature level 5.
+    LOG_IN_POD_AGENT: POST "/v1/carrack/pod-agent-login" (LoginRequest) -> JoinToken;
     /// Lists auth methods, without their settings.
     LIST_AUTH_METHODS: GET "/v1/acl/auth-methods" () -> Vec<MethodEntry>, BLOCKING;
     /// Creates or replaces an auth method.

@@ -33,11 +33,12 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use self::subscription::Notifier;
+use self::subscription::{Notifier, POD_CATALOG_SUBSCRIPTIONS, POD_SUBSCRIPTIONS};
 pub use self::{
     catalog_updates::CatalogUpdates,
     subscription::{SubscriptionLimitError, Subscriptions},
 };
+use super::pod_quota::PodQuota;
 
 /// Interval at which a secondary datacenter checks whether its replicated tokens have become too stale.
 const TOKEN_STALENESS_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -93,6 +94,8 @@ pub struct Topics {
     replica: Replica,
     token_staleness_max: Option<Duration>,
     registry: Mutex<TopicRegistry>,
+    pod_quota: PodQuota,
+    pod_catalog_quota: PodQuota,
 }
 
 #[derive(Default)]
@@ -122,7 +125,13 @@ struct Feed {
 
 impl Topics {
     pub fn new(replica: Replica, token_staleness_max: Option<Duration>) -> Self {
-        Self { replica, token_staleness_max, registry: Mutex::default() }
+        Self {
+            replica,
+            token_staleness_max,
+            registry: Mutex::default(),
+            pod_quota: PodQuota::new(POD_SUBSCRIPTIONS),
+            pod_catalog_quota: PodQuota::new(POD_CATALOG_SUBSCRIPTIONS),
+        }
     }
 
     /// Returns the total number of subscriptions across all streams.

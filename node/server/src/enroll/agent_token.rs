@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_agent::enroll::agent_token::{AgentTokenText, KIND};
 use carrack_authority::{
     Command,
-    agent::{AGENT_TOKEN_TTL_MAX, AgentToken, ProvenNode},
+    agent::{AGENT_TOKEN_TTL_MAX, AgentToken, ProvenNode, ProvenPod},
     id::Revision,
     spiffe::Name,
     time::Timestamp,
@@ -14,11 +14,18 @@ use carrack_authority::{
 use super::one_time_token::{CreateTokenError, NewToken, commit};
 use crate::{audit::trail::RequestTrail, context::ServerContext};
 
+/// The Kubernetes object that an agent's login has proved.
+pub enum AgentProof {
+    Node(ProvenNode),
+    /// The agent joins as a restricted pod agent.
+    Pod(ProvenPod),
+}
+
 /// Creates an agent token for one host. Returns the token and its expiry time.
 pub async fn create_agent_token(
     context: &ServerContext,
     node: Name,
-    proven: Option<ProvenNode>,
+    proven: Option<AgentProof>,
     ttl: Duration,
     request: Option<&RequestTrail>,
 ) -> Result<(AgentTokenText, Timestamp), CreateTokenError> {
@@ -36,7 +43,8 @@ pub async fn create_agent_token(
 
     let token = AgentToken { secret: text.digest(), node, expires_at, consumed: None, created: Revision::default() };
     let command = match proven {
-        Some(proven) => Command::CreateAgentTokenForNode(token, proven.into()),
+        Some(AgentProof::Node(node)) => Command::CreateAgentTokenForNode(token, node.into()),
+        Some(AgentProof::Pod(pod)) => Command::CreateAgentTokenForPod(token, pod.into()),
         None => Command::CreateAgentToken(token),
     };
     commit(context, command, request).await?;

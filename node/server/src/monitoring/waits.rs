@@ -16,13 +16,16 @@ use carrack_client::{
 use carrack_proto::server::DatacenterReport;
 
 use self::descriptions::{command, describe};
+use super::pod_names::append_pod_names;
 use crate::context::ServerContext;
 
 /// Maximum number of problems of one code that a secondary reports.
 pub(super) const REPORTED_PROBLEMS_MAX: usize = 8;
 
-pub(crate) fn entry(wait: &Wait, now: Timestamp) -> OpenWait {
+pub(crate) fn entry(state: &State, wait: &Wait, now: Timestamp) -> OpenWait {
     let rule = wait.kind.rule();
+    let mut message = describe(wait, now);
+    append_pod_names(state, &mut message);
 
     OpenWait {
         kind: rule.name.into(),
@@ -41,7 +44,7 @@ pub(crate) fn entry(wait: &Wait, now: Timestamp) -> OpenWait {
         since: wait.since.to_string(),
         deadline: wait.deadline.map(|deadline| deadline.to_string()),
         lease_expires_at: wait.parties.lease.map(|lease| lease.to_string()),
-        message: describe(wait, now),
+        message,
         command: command(wait),
     }
 }
@@ -70,7 +73,9 @@ fn remote_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
 
 /// Adds this secondary's harmed parties to its report for the primary.
 pub(super) fn add_to_report(context: &ServerContext, state: &State, report: &mut DatacenterReport) {
-    for Problem { code, message } in local_problems(context, state) {
+    for Problem { code, mut message } in local_problems(context, state) {
+        append_pod_names(state, &mut message);
+
         match code {
             Code::PartyAcceptsRevoked => report.parties_accepting_revoked.push(super::reports::shorten(&message)),
             Code::PartyRejectsValid => report.parties_rejecting_valid.push(super::reports::shorten(&message)),

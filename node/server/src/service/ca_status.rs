@@ -128,7 +128,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
         .then(|| Some(state.roots().linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
         .flatten(),
         server_roots: state.roots().server().bundle().iter().map(|root| server_root(state, root)).collect(),
-        open_waits: waits(state, now, presence).iter().map(|wait| monitoring::waits::entry(wait, now)).collect(),
+        open_waits: waits(state, now, presence).iter().map(|wait| monitoring::waits::entry(state, wait, now)).collect(),
         log_time: now.to_string(),
     })
 }
@@ -160,7 +160,7 @@ fn current_rotation_entry(state: &State, rotation: &Rotation, now: Timestamp, pr
     let plan = rotate(state, now, presence);
     let paused = rotation.is_paused || state.is_paused_for_linkerd(rotation, now);
     let phase = descriptions::phase(state, rotation, paused, &plan);
-    let wait_details = descriptions::rotation_waits(&plan.waits, rotation, now);
+    let wait_details = descriptions::rotation_waits(state, &plan.waits, rotation, now);
     let cut_off_if_forced =
         plan.waits.iter().filter_map(|wait| descriptions::describe_forced_impact(wait, rotation)).collect();
     let partner_wait_until = plan.partner_wait_until().map(|until| until.to_string());
@@ -186,8 +186,9 @@ fn current_rotation_entry(state: &State, rotation: &Rotation, now: Timestamp, pr
 
 fn pending_activation(state: &State, now: Timestamp, presence: &Presence) -> Option<PendingActivationEntry> {
     let pending = state.roots().pending_activation()?;
-    let wait_details =
-        Vec::from_iter(blocking_waits(state, now, presence).iter().map(|wait| descriptions::rotation_wait(wait, now)));
+    let wait_details = Vec::from_iter(
+        blocking_waits(state, now, presence).iter().map(|wait| descriptions::rotation_wait(state, wait, now)),
+    );
     let waits = wait_details.iter().map(|wait| wait.message.clone()).collect();
     Some(PendingActivationEntry { activation: pending.activation, root: pending.root.to_string(), waits, wait_details })
 }

@@ -14,6 +14,7 @@ pub mod leave;
 pub mod namespace_references;
 pub mod node_pods;
 pub mod pod;
+pub mod pod_agent;
 mod selector_fields;
 pub mod unix;
 mod verifier;
@@ -138,6 +139,8 @@ pub async fn log_in(
     // The call to Kubernetes can be slow, so read the state again to pick up changes made in the meantime.
     let view = if proof.account.is_some() { session.committed_view().await? } else { view };
     let method = find_method(view.state(), &name)?;
+    pod_agent::check_sidecar_login(view.state(), method, &proof, request)?;
+
     let description = description(request, proof.account.as_ref())?;
     create_token(session, &view, method, proof, description, scope).await
 }
@@ -193,8 +196,10 @@ async fn create_token(
         ..permissions
     };
 
+    let owning_agent = pod_agent::owning_agent(view.state(), method, &proof);
     // A token with a maximum TTL is never extended, so its attributes are needed only to watch its pod.
-    let is_needed = method.max_token_ttl.is_none() || proof.fields[node_pods::ATTESTED] == true;
+    let is_needed =
+        method.max_token_ttl.is_none() || proof.fields[node_pods::ATTESTED] == true || owning_agent.is_some();
     let is_recorded = view.state().cluster().supports(LOGIN_ATTRIBUTES) && is_needed;
     let attributes = Some(proof.fields.to_string()).filter(|text| is_recorded && text.len() <= ATTRIBUTES_BYTES_MAX);
 
@@ -204,7 +209,12 @@ async fn create_token(
         let mut grants = extension::grants(&evaluated);
         grants.retain(|grant| extension::has_grant(&token, grant));
         let login = Login { attributes, grants, evaluated: Revision(view.state().index()) };
-        Command::RecordLogin(Box::new(NewLogin { token: token.clone(), subject, login }))
+        let new_login = Box::new(NewLogin { token: token.clone(), subject, login });
+
+        match owning_agent {
+            Some(agent) => Command::RecordPodLogin(new_login, agent),
+            None => Command::RecordLogin(new_login),
+        }
     } else {
         Command::PutLoginToken { token: token.clone(), subject }
     };

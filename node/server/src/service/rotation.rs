@@ -195,7 +195,11 @@ pub async fn plan(
     let planned = waits::planned(session.server(), state, cross_signer.as_slice());
 
     Ok(RotationPlan {
-        waits: planned.iter().filter(|wait| wait.is_blocking()).map(|wait| waits::entry(wait, session.now())).collect(),
+        waits: planned
+            .iter()
+            .filter(|wait| wait.is_blocking())
+            .map(|wait| waits::entry(state, wait, session.now()))
+            .collect(),
         former_root: request.expected_active.to_string(),
         is_cross_signed: request.is_cross_signed,
         partner_wait,

@@ -30,7 +30,8 @@ use crate::{
 };
 
 /// The background tasks for logins. Their errors are not reported as CA errors.
-const LOGIN_TASKS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
+const LOGIN_TASKS: [&str; 4] =
+    [service_accounts::NAME, publish_server_ca::NAME, publish_server_ca::webhook::NAME, reviewer_tokens::NAME];
 
 pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
     let own = &context.identity;

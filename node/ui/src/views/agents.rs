@@ -35,7 +35,8 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     }
 
     let search = visit.field("search").to_lowercase();
-    let matching = agents.iter().filter(|agent| agent.node_name.to_lowercase().contains(&search));
+    let is_match = |name: &String| name.to_lowercase().contains(&search);
+    let matching = agents.iter().filter(|agent| is_match(&agent.node_name) || agent.pod.as_ref().is_some_and(is_match));
     let matching = Vec::from_iter(matching);
     let (page_rows, pages) = paginate(visit, &matching);
 

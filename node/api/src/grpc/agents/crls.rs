@@ -18,7 +18,11 @@ use carrack_server::{
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{AgentsService, authenticate_agent, stream::HEARTBEAT_INTERVAL};
+use super::{
+    AgentsService, authenticate_agent,
+    pod_restrictions::{check_crl_subscriber, pod_of},
+    stream::HEARTBEAT_INTERVAL,
+};
 
 /// Maximum number of reports that a server proposes at a time. All subscribers acknowledge a change at once, and must
 /// not fill the queue that issuance uses too.
@@ -67,6 +71,12 @@ impl AgentsService {
         let agent = authenticate_agent(&request, &self.context)?;
         let CrlSubscriber { name, acknowledged, expires_at_ms } = request.into_inner();
         let id = SubscriberId::for_agent(&agent.node, &name);
+
+        let pod = pod_of(&agent, &self.context)?;
+        let _pod_permit = self.pod_quotas.crl_reports.try_acquire(pod.as_ref())?;
+        if pod.is_some() {
+            check_crl_subscriber(&self.context.replica.state().state, &agent.node, &id)?;
+        }
 
         let commit = |command| async {
             let deadline = Instant::now() + PROPOSE_TIMEOUT;

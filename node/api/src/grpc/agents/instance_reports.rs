@@ -22,7 +22,7 @@ use carrack_server::catalog::{
     CATCH_UP_TIMEOUT, InstanceReport, ReportError, ReportOutcome, ReportedInstance, STORE_TIMEOUT, compare_report,
     record_invalid_report, store_differences,
 };
-use futures::{Stream, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::timeout,
@@ -30,7 +30,11 @@ use tokio::{
 use tonic::{Code, Request, Response, Status, Streaming};
 use uuid::Uuid;
 
-use super::{AgentsService, authenticate_agent, stream::wait_for_stop};
+use super::{
+    AgentsService, authenticate_agent,
+    pod_restrictions::{check_instances, pod_of, require_single_page},
+    stream::wait_for_stop,
+};
 use crate::grpc::REQUEST_TIMEOUT;
 
 /// Timeout for receiving all pages of a report.
@@ -63,7 +67,7 @@ impl AgentsService {
     }
 
     async fn store_report(&self, agent: &Agent, pages: Streaming<InstancePage>) -> Result<ReportOutcome, Status> {
-        let read = timeout(READ_TIMEOUT, self.report_reader.read(agent.public_key, pages)).await;
+        let read = timeout(READ_TIMEOUT, self.read_report(agent, pages)).await;
         let read =
             read.map_err(|_| Status::deadline_exceeded("the server did not receive the whole report in time"))?;
         let (report, permit) = read.inspect_err(|status| {
@@ -76,6 +80,22 @@ impl AgentsService {
         drop(permit);
 
         store_differences(&self.context, agent, compared).await.map_err(error_status)
+    }
+
+    async fn read_report(
+        &self,
+        agent: &Agent,
+        pages: Streaming<InstancePage>,
+    ) -> Result<(InstanceReport, Option<LongReportPermit<'_>>), Status> {
+        if pod_of(agent, &self.context)?.is_none() {
+            return self.report_reader.read(agent.public_key, pages).await;
+        }
+
+        let pages = pages.map(|page| page.and_then(require_single_page));
+        let (report, permit) = self.report_reader.read(agent.public_key, pages).await?;
+
+        check_instances(&self.context.replica.state().state, &agent.node, &report)?;
+        Ok((report, permit))
     }
 }
 

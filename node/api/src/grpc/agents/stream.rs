@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use async_stream::stream;
 use carrack_authority::{
     acl::token::secret_digest,
-    agent::Agent,
+    agent::{Agent, ProvenPod},
     id::{Digest, FeatureLevel, Revision},
     levels::{CATALOG, HEARTBEAT_TIME, LOADED_TRUST},
     spiffe::Name,
@@ -20,6 +20,7 @@ use carrack_server::{
     agent_feed::{
         connections::AgentPresence,
         party_reports::AgentReporter,
+        pod_quota::PodPermit,
         shared_messages::SharedMessages,
         topics::{Subscriptions, Topic, TopicValue},
     },
@@ -34,10 +35,11 @@ use tonic::{Status, Streaming};
 use uuid::Uuid;
 
 use super::{
-    NOT_AN_AGENT,
+    AgentsService, NOT_AN_AGENT,
     crls::CrlCursor,
     instance_reports::no_catalog_message,
     large_updates::{EndpointTurn, LargeUpdates},
+    pod_restrictions::PodQuotas,
     readable_topics::{PermissionCheck, ProtectedTopic, ReadableTopics},
     token_lookups::{FinishedLookup, TokenLookups},
 };
@@ -58,18 +60,32 @@ pub(super) struct AgentStream {
     large_updates: Arc<LargeUpdates>,
     agent: Arc<Agent>,
     presence: AgentPresence,
+    /// The pod of a restricted agent.
+    pod: Option<Arc<ProvenPod>>,
+    pod_quotas: Arc<PodQuotas>,
+    _pod_permit: Option<PodPermit>,
     /// The highest feature level that the agent supports.
     reads: FeatureLevel,
 }
 
 impl AgentStream {
     pub(super) fn new(
-        context: Arc<ServerContext>,
-        (lookups, large_updates): (Arc<Semaphore>, Arc<LargeUpdates>),
+        service: &AgentsService,
         (agent, presence): (Arc<Agent>, AgentPresence),
+        (pod, pod_permit): (Option<Arc<ProvenPod>>, Option<PodPermit>),
         reads: FeatureLevel,
     ) -> Self {
-        Self { context, lookups, large_updates, agent, presence, reads }
+        Self {
+            context: service.context.clone(),
+            lookups: service.lookups.clone(),
+            large_updates: service.large_updates.clone(),
+            agent,
+            presence,
+            pod,
+            pod_quotas: service.pod_quotas.clone(),
+            _pod_permit: pod_permit,
+            reads,
+        }
     }
 
     /// Reads both revisions from one state, because the agent compares them with the result of its last report.
@@ -97,6 +113,7 @@ impl AgentStream {
             let mut crls = CrlCursor::default();
             let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
             let mut subscriptions = self.context.topics.register_stream();
+            subscriptions.set_pod(self.pod.clone());
             let mut lookups = TokenLookups::new(self.lookups.clone());
             let mut readable = ReadableTopics::default();
             let mut catalog_updates = subscriptions.catalog_updates();
@@ -134,7 +151,10 @@ impl AgentStream {
                             reporter.report(trust);
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::DisputedRoots(disputed)) })) => {
-                            self.presence.record_disputed_roots(&disputed.roots);
+                            // A dispute tells the operator to revoke a root, so a tenant must not be able to raise one.
+                            if self.pod.is_none() {
+                                self.presence.record_disputed_roots(&disputed.roots);
+                            }
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::HasFileProblems(has_problems)) })) => {
                             self.presence.record_file_problems(has_problems);
@@ -153,7 +173,7 @@ impl AgentStream {
                                 subscriptions.unsubscribe(number);
                             }
                             readable.remove(number);
-                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut subscriptions, &lookups) {
+                            for response in self.cancel_unauthorized(&mut readable, number, &mut subscriptions) {
                                 yield Ok(response);
                             }
                         }
@@ -173,7 +193,7 @@ impl AgentStream {
                         if number != AGENT_SUBSCRIPTION {
                             self.large_updates.wait_for_turn(value.update.encoded_len()).await;
                             yield Ok(response(number, &value));
-                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut subscriptions, &lookups) {
+                            for response in self.cancel_unauthorized(&mut readable, number, &mut subscriptions) {
                                 yield Ok(response);
                             }
                         } else if value.is_terminal() {
@@ -188,9 +208,6 @@ impl AgentStream {
                     }
                     looked_up = lookups.next() => {
                         yield Ok(self.finish_lookup(&mut subscriptions, looked_up));
-                        for response in self.cancel_unauthorized(&mut readable, None, &mut subscriptions, &lookups) {
-                            yield Ok(response);
-                        }
                     }
                     // An error means that the server was dropped, which also ends the stream.
                     changed = shared_messages.changed() => {
@@ -278,7 +295,7 @@ impl AgentStream {
                 let name = Name::parse_service("destination", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
                 let protected = ProtectedTopic::Intentions(name);
-                Ok(Some(self.subscribe_if_readable((subscriptions, lookups, readable), number, by, protected)))
+                Ok(Some(self.subscribe_if_readable(subscriptions, readable, number, by, protected)))
             }
             Some(subscribe::What::Endpoints(_) | subscribe::What::Query(_)) if !self.supports_catalog() => {
                 Ok(Some(self.unavailable(number, no_catalog_message())))
@@ -287,7 +304,7 @@ impl AgentStream {
                 let name = Name::parse_service("service", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
                 let protected = ProtectedTopic::Endpoints(name);
-                Ok(Some(self.subscribe_if_readable((subscriptions, lookups, readable), number, by, protected)))
+                Ok(Some(self.subscribe_if_readable(subscriptions, readable, number, by, protected)))
             }
             // A query contains no addresses, so it needs no token. The agent authorizes each of its callers.
             Some(subscribe::What::Query(name_or_id)) => {
@@ -308,12 +325,13 @@ impl AgentStream {
     /// Subscribes to a topic if one of the agent's tokens may read it, and returns the first response.
     fn subscribe_if_readable(
         &self,
-        (subscriptions, lookups, readable): (&mut Subscriptions, &TokenLookups, &mut ReadableTopics),
+        subscriptions: &mut Subscriptions,
+        readable: &mut ReadableTopics,
         number: u32,
         token_hint: u32,
         protected: ProtectedTopic,
     ) -> FollowResponse {
-        let is_readable = self.with_permissions(lookups, |permissions| {
+        let is_readable = self.with_permissions(|permissions| {
             readable.try_add(number, &protected, token_hint, subscriptions, permissions)
         });
         if !is_readable {
@@ -331,10 +349,10 @@ impl AgentStream {
         response
     }
 
-    fn with_permissions<T>(&self, lookups: &TokenLookups, check: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
+    fn with_permissions<T>(&self, check: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
         let applied = self.context.replica.state();
         let now = self.context.replica.cluster_time();
-        check(&PermissionCheck { state: &applied.state, now, has_pending_lookups: lookups.has_pending() })
+        check(&PermissionCheck { state: &applied.state, now })
     }
 
     /// Cancels the subscriptions that none of the agent's tokens authorizes any longer, and returns a notification for
@@ -342,12 +360,11 @@ impl AgentStream {
     fn cancel_unauthorized(
         &self,
         readable: &mut ReadableTopics,
-        changed: Option<u32>,
+        changed: u32,
         subscriptions: &mut Subscriptions,
-        lookups: &TokenLookups,
     ) -> Vec<FollowResponse> {
-        let unauthorized = self
-            .with_permissions(lookups, |permissions| readable.remove_unauthorized(changed, subscriptions, permissions));
+        let unauthorized =
+            self.with_permissions(|permissions| readable.remove_unauthorized(changed, subscriptions, permissions));
         unauthorized.iter().for_each(|(number, _)| subscriptions.unsubscribe(*number));
         unauthorized.into_iter().map(|(number, protected)| self.current_response(number, protected.refusal())).collect()
     }
@@ -375,8 +392,13 @@ impl AgentStream {
             return Some(response);
         }
 
+        let pod_permit = match self.pod_quotas.token_lookups.try_acquire(self.pod.as_ref()) {
+            Ok(permit) => permit,
+            Err(error) => return Some(self.unavailable(number, error.to_string())),
+        };
+
         // A new token must work at every agent immediately, but it may be committed and not yet applied on this server.
-        if lookups.try_start(self.context.replica.clone(), number, secret) {
+        if lookups.try_start(self.context.replica.clone(), number, secret, pod_permit) {
             return None;
         }
         Some(self.unavailable(number, "too many lookups of unknown tokens are pending at the leader: try again".into()))

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, future::pending, sync::Arc};
 
 use carrack_authority::id::Digest;
 use carrack_raft::{ReadError, Replica};
+use carrack_server::agent_feed::pod_quota::PodPermit;
 use futures::{
     StreamExt,
     future::{BoxFuture, FutureExt},
@@ -37,22 +38,24 @@ impl TokenLookups {
     }
 
     /// Starts a lookup of the token for subscription `number`. Returns `false` if too many lookups are pending.
-    pub(super) fn try_start(&mut self, replica: Replica, number: u32, secret: Digest) -> bool {
+    pub(super) fn try_start(
+        &mut self,
+        replica: Replica,
+        number: u32,
+        secret: Digest,
+        pod_permit: Option<PodPermit>,
+    ) -> bool {
         let Ok(permit) = self.permits.clone().try_acquire_owned() else { return false };
         self.requested.insert(number, secret);
 
         let look_up = async move {
             let read = replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
             drop(permit);
+            drop(pod_permit);
             FinishedLookup { number, secret, outcome: read.map(drop) }
         };
         self.running.push(look_up.boxed());
         true
-    }
-
-    /// Returns whether any lookup is pending.
-    pub(super) fn has_pending(&self) -> bool {
-        !self.requested.is_empty()
     }
 
     /// Returns whether a lookup is pending for subscription `number`.

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    agent::ProvenNode,
     id::{Digest, Revision},
     levels::readers::Reader,
     redacted::Redacted,
@@ -13,7 +12,10 @@ use carrack_authority::{
 use carrack_client::cluster::{AgentEntry, JoinToken, JoinTokenRequest};
 use carrack_server::{
     agent_feed::connections::ConnectedAgent,
-    enroll::{agent_token::create_agent_token, one_time_token::TOKEN_TTL_DEFAULT},
+    enroll::{
+        agent_token::{AgentProof, create_agent_token},
+        one_time_token::TOKEN_TTL_DEFAULT,
+    },
 };
 use zeroize::Zeroizing;
 
@@ -35,11 +37,13 @@ pub(crate) async fn create_token(request: RequestContext, body: JoinTokenRequest
 pub(crate) async fn agent_token(
     request: &RequestContext,
     name: Name,
-    proven: Option<ProvenNode>,
+    proven: Option<AgentProof>,
     ttl: Duration,
 ) -> Reply<JoinToken> {
     let view = request.committed_view().await?;
-    let warning = view.state().cluster().agent(&name).map(|agent| {
+    // A pod replaces only its own earlier agent.
+    let displaced = view.state().cluster().agent(&name).filter(|_| !matches!(proven, Some(AgentProof::Pod(_))));
+    let warning = displaced.map(|agent| {
         format!(
             "an agent named `{name}` already joined at {}. A new agent that joins with this token replaces the \
              existing agent, which then stops serving. Give each host a unique name",
@@ -79,6 +83,7 @@ fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &
             connected_here: connection.is_some(),
             bundle_revision: connection.map(|connection| connection.has_bundle.0),
             feature_level: state.cluster().level_of(&Reader::Agent(agent.public_key)).0,
+            pod: state.cluster().proven_pod(&agent.public_key).map(ToString::to_string),
         }
     };
 

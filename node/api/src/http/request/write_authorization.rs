@@ -50,7 +50,8 @@ pub(crate) fn authorize(
             if permission == RoutePermission::Public
                 && *expected == Revision::default()
                 && token.auth_method.is_some() => {}
-        Command::PutLoginToken { .. } | Command::RecordLogin(_) if permission == RoutePermission::Public => {}
+        Command::PutLoginToken { .. } | Command::RecordLogin(_) | Command::RecordPodLogin(..)
+            if permission == RoutePermission::Public => {}
         Command::PutAnnotated { expected, object } => {
             return authorize(&object.object.clone().into_command(*expected), permission, caller, state);
         }
@@ -62,7 +63,7 @@ pub(crate) fn authorize(
             require_for_token(token)?
         }
         Command::AssignDelegatedNames(assignment) => require_acl_write(assignment.service.namespace())?,
-        Command::RecordLogin(new) => require_for_token(&new.token)?,
+        Command::RecordLogin(new) | Command::RecordPodLogin(new, _) => require_for_token(&new.token)?,
         Command::PutToken { expected, token } => {
             require_for_token(token)?;
             // If the expected revision is zero, the state machine refuses to replace an existing token.

@@ -6,9 +6,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use carrack_authority::agent::ProvenPod;
 use tokio::sync::Notify;
 
 use super::{CatalogUpdates, Topic, TopicRegistry, TopicValue, Topics};
+use crate::agent_feed::pod_quota::{PodLimits, PodPermit, PodQuotaExceeded};
 
 /// Maximum number of subscriptions per stream. It is slightly higher than an agent's own limit.
 const STREAM_SUBSCRIPTIONS_MAX: usize = 25_000;
@@ -22,8 +24,15 @@ const SERVER_CATALOG_MAX: usize = 250_000;
 /// The number of catalog subscriptions that a stream can have regardless of the other streams.
 const STREAM_CATALOG_RESERVED: usize = 32;
 
+/// The pod agents' part of [`SERVER_SUBSCRIPTIONS_MAX`]. A sidecar normally has four subscriptions.
+pub(super) const POD_SUBSCRIPTIONS: PodLimits =
+    PodLimits { resource: "subscriptions", per_pod: 256, per_namespace: 50_000, total: 400_000 };
+/// The pod agents' part of [`SERVER_CATALOG_MAX`]. A gateway's pod subscribes to every service that it routes to.
+pub(super) const POD_CATALOG_SUBSCRIPTIONS: PodLimits =
+    PodLimits { resource: "catalog subscriptions", per_pod: STREAM_CATALOG_MAX, per_namespace: 50_000, total: 200_000 };
+
 /// A subscription limit was reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscriptionLimitError {
     /// The limit for one stream.
     #[error(
@@ -43,6 +52,8 @@ pub enum SubscriptionLimitError {
          and accepts only {STREAM_CATALOG_RESERVED} per agent; add servers, or remove unused upstreams"
     )]
     CatalogPerServer,
+    #[error(transparent)]
+    PodQuota(#[from] PodQuotaExceeded),
 }
 
 /// The pending updates of one stream: the latest value of each changed topic, keyed by subscription number.
@@ -61,6 +72,9 @@ pub struct Subscriptions {
     items: BTreeMap<u32, Arc<Topic>>,
     /// The number of `items` that are for catalog topics.
     catalog_count: usize,
+    pod: Option<Arc<ProvenPod>>,
+    /// For a pod agent, one permit for each of `items`.
+    pod_permits: BTreeMap<u32, PodPermit>,
 }
 
 impl Topics {
@@ -75,14 +89,24 @@ impl Topics {
             catalog_notifier: Arc::default(),
             items: BTreeMap::new(),
             catalog_count: 0,
+            pod: None,
+            pod_permits: BTreeMap::new(),
         }
     }
 }
 
 impl Subscriptions {
+    /// Counts later subscriptions toward the quotas of the agent's pod, if it has one.
+    pub fn set_pod(&mut self, pod: Option<Arc<ProvenPod>>) {
+        self.pod = pod;
+    }
+
     /// Subscribes to a topic under an unused number, and returns its current value. No subscription is created if that
     /// value is terminal.
     pub fn subscribe(&mut self, number: u32, topic: Topic) -> Result<Arc<TopicValue>, SubscriptionLimitError> {
+        let quota = if topic.is_catalog() { &self.topics.pod_catalog_quota } else { &self.topics.pod_quota };
+        let pod_permit = quota.try_acquire(self.pod.as_ref())?;
+
         let mut registry = self.topics.lock();
         self.check_limits(&registry, &topic)?;
 
@@ -104,6 +128,7 @@ impl Subscriptions {
             registry.catalog_subscription_count += usize::from(topic.is_catalog());
             self.catalog_count += usize::from(topic.is_catalog());
             self.items.insert(number, topic.clone());
+            self.pod_permits.extend(pod_permit.map(|permit| (number, permit)));
         }
         registry.store(topic, feed);
         Ok(value)
@@ -150,6 +175,7 @@ impl Subscriptions {
         self.topics.lock().unsubscribe(&topic, (self.stream, number));
         self.notifier_for(&topic).lock().remove(&number);
         self.catalog_count -= usize::from(topic.is_catalog());
+        self.pod_permits.remove(&number);
     }
 
     /// Returns the number of subscriptions.

@@ -37,8 +37,9 @@ const TOKEN_STALENESS: &str = "acl.token_staleness_max";
 const HALT_STALENESS: &str = "ca.halt_staleness_max";
 const ELECTIONS: &str = "followers can start needless elections";
 const LOGINS: &str = "the same proxy is accepted by one server and refused by another";
+const POD_LOGINS: &str = "the same pod agent is admitted by one server and refused by another";
 
-const SHARED: [SharedSetting; 13] = [
+const SHARED: [SharedSetting; 15] = [
     SharedSetting {
         key: "default_intention_policy",
         scope: Scope::Federation,
@@ -98,6 +99,18 @@ const SHARED: [SharedSetting; 13] = [
         scope: Scope::Datacenter,
         effect: LOGINS,
         value: |config| config.listen.linkerd.map(|_| config.linkerd.namespace.clone()),
+    },
+    SharedSetting {
+        key: "inject.namespaces",
+        scope: Scope::Datacenter,
+        effect: POD_LOGINS,
+        value: |config| Some(Vec::from_iter(config.inject.namespaces.iter().map(String::as_str)).join(",")),
+    },
+    SharedSetting {
+        key: "inject.auth_method",
+        scope: Scope::Datacenter,
+        effect: POD_LOGINS,
+        value: |config| (!config.inject.namespaces.is_empty()).then(|| config.inject.auth_method.to_string()),
     },
     SharedSetting {
         key: "raft.heartbeat_interval",

@@ -15,7 +15,7 @@ use carrack_client::ca::{
     PHASE_ABANDONING, PHASE_ACTIVATED, PHASE_CROSS_SIGNING, PHASE_GENERATING, RotationWait, WaitKind as Cause,
 };
 
-use crate::monitoring::{meshes, waits::descriptions::describe};
+use crate::monitoring::{meshes, pod_names::append_pod_names, waits::descriptions::describe};
 
 /// Returns the name of the rotation's current phase.
 pub(super) fn phase(state: &State, rotation: &Rotation, is_paused: bool, plan: &RotationPlan) -> &'static str {
@@ -32,8 +32,8 @@ pub(super) fn phase(state: &State, rotation: &Rotation, is_paused: bool, plan: &
 }
 
 /// Describes the waits that block a rotation, and the decision that is due after `ack_timeout`.
-pub(super) fn rotation_waits(waits: &[Wait], rotation: &Rotation, now: Timestamp) -> Vec<RotationWait> {
-    let mut described: Vec<_> = waits.iter().map(|wait| rotation_wait(wait, now)).collect();
+pub(super) fn rotation_waits(state: &State, waits: &[Wait], rotation: &Rotation, now: Timestamp) -> Vec<RotationWait> {
+    let mut described: Vec<_> = waits.iter().map(|wait| rotation_wait(state, wait, now)).collect();
 
     if let Some(last) = waits.iter().rposition(|wait| wait.state == WaitState::NeedsDecision) {
         let waited = format_go_duration(rotation.ack_timeout);
@@ -46,7 +46,7 @@ pub(super) fn rotation_waits(waits: &[Wait], rotation: &Rotation, now: Timestamp
     described
 }
 
-pub(super) fn rotation_wait(wait: &Wait, now: Timestamp) -> RotationWait {
+pub(super) fn rotation_wait(state: &State, wait: &Wait, now: Timestamp) -> RotationWait {
     let (kind, until) = match wait.kind {
         _ if matches!(wait.detail, Detail::Datacenter { .. }) => (Cause::Datacenter, None),
         WaitKind::RootReceipt | WaitKind::RootReceiptInOutage => (Cause::Agents, None),
@@ -65,13 +65,11 @@ pub(super) fn rotation_wait(wait: &Wait, now: Timestamp) -> RotationWait {
         Detail::Servers(servers) => (None, servers.iter().map(Name::to_string).collect()),
         _ => (None, Vec::new()),
     };
-    RotationWait {
-        kind,
-        message: describe(wait, now),
-        datacenter,
-        servers,
-        until: until.map(|until| until.to_string()),
-    }
+
+    let mut message = describe(wait, now);
+    append_pod_names(state, &mut message);
+
+    RotationWait { kind, message, datacenter, servers, until: until.map(|until| until.to_string()) }
 }
 
 /// Describes the parties that could no longer verify peer certificates if activation were forced despite `wait`. A

@@ -70,8 +70,8 @@ fn proven_node(method: &Name, proof: &VerifiedIdentity) -> Option<ProvenNode> {
     Some(ProvenNode { method: method.clone(), account, node: node.into() })
 }
 
-/// Recommends a binding rule that gives each agent a unique name. An agent that joins under a name that is in use
-/// displaces the existing agent.
+/// Recommends a binding rule that admits only trusted agents, and gives each a unique name. An agent that joins under a
+/// name that is in use displaces the existing agent.
 fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
     let create = format!("carrack acl binding-rule create --method {method}");
     let Some(account) = &proof.account else {
@@ -97,8 +97,9 @@ fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
     let selector =
         format!("serviceaccount.namespace == \"{}\" and serviceaccount.{field} == \"{value}\"", account.namespace);
     format!(
-        "create a binding rule with `{create} --selector '{selector}' --bind-type node --bind-name \
-         '${{pod.uid}}'`, which gives each pod a unique node name. Use `${{pod.node}}` instead only for a \
-         DaemonSet, because agents with the same node name replace each other"
+        "if this agent is a sidecar, start it with --sidecar, and add `{}` to the servers' inject.namespaces. Only for \
+         a trusted DaemonSet, create a binding rule with `{create} --selector '{selector}' --bind-type node \
+         --bind-name '${{pod.node}}'`; such an agent can obtain the identities of `unix` binding rules",
+        account.namespace
     )
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
+    acl::Token,
     login::AuthMethod,
     spiffe::{Name, SpiffeId},
 };
@@ -27,11 +28,7 @@ pub fn bound_service(
         error => Denial::new("PermissionDenied", error),
     })?;
 
-    let roles = token.roles.iter().filter_map(|role| state.access().acl().role(*role));
-    let identities = token.service_identities.iter().chain(roles.flat_map(|role| &role.service_identities));
-    let local =
-        identities.filter(|identity| identity.datacenters.is_empty() || identity.datacenters.contains(datacenter));
-    let services = Vec::from_iter(local.map(|identity| &identity.service).collect::<BTreeSet<&Name>>());
+    let services = Vec::from_iter(local_services(state, &token, datacenter));
 
     let deny = |reason, grant: &str| {
         Denial::new(reason, format!("the binding rules of the auth method `{}` give {account} {grant}", method.name))
@@ -51,4 +48,14 @@ pub fn bound_service(
     let allowed = state.authorizer(&token).check_identity(&id.path);
     allowed.map_err(|_| deny("PermissionDenied", &format!("a policy that denies the service {service}")))?;
     Ok(id)
+}
+
+/// Returns the service identities that a token has in `datacenter`, directly or through its roles.
+pub(super) fn local_services<'a>(state: &'a State, token: &'a Token, datacenter: &Name) -> BTreeSet<&'a Name> {
+    let roles = token.roles.iter().filter_map(|role| state.access().acl().role(*role));
+    let identities = token.service_identities.iter().chain(roles.flat_map(|role| &role.service_identities));
+
+    let local =
+        identities.filter(|identity| identity.datacenters.is_empty() || identity.datacenters.contains(datacenter));
+    local.map(|identity| &identity.service).collect()
 }

@@ -28,6 +28,7 @@ use crate::{
     monitoring::{
         alerts, capacity, lingering_leaves, meshes,
         metrics_task::watched_certificates,
+        pod_names::append_pod_names,
         reports::{self, settings},
         supplied_certificates, waits,
     },
@@ -146,6 +147,8 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
         .into_iter()
         .filter(|(task, _)| *task != ROTATE || state.cluster().primary().is_some());
     problems.extend(Code::TaskFailing.each(errors.map(|(task, text)| format!("{task}: {text}"))));
+
+    problems.iter_mut().for_each(|problem| append_pod_names(state, &mut problem.message));
     problems
 }
 

@@ -1,0 +1,154 @@
+//! Admits the sidecar agent of a pod. Any tenant can run one, so servers do not trust it to identify its callers.
+
+use carrack_authority::{
+    State,
+    agent::{Agent, ProvenPod, SIDECAR_META_KEY, pod_agent_name},
+    levels::POD_AGENTS,
+    login::AuthMethod,
+    spiffe::Name,
+};
+use carrack_base::{config::InjectConfig, log};
+use carrack_client::acl::LoginRequest;
+use carrack_integrations::auth::kubernetes::account::is_object_name;
+
+use super::{
+    authenticate, bearer_token, bind_permissions, dry_run::evaluate_rules, find_method, node_pods::ATTESTED,
+    parse_method_name, pod::local_services, verifier::VerifiedIdentity,
+};
+use crate::{
+    context::ServerContext,
+    service::{ServiceError, Session},
+};
+
+#[derive(Debug, thiserror::Error)]
+enum PodAgentRefusal {
+    #[error(
+        "this server admits no pod agents; add the pod's namespace to the servers' inject.namespaces \
+         (injector.namespaces in the Helm chart)"
+    )]
+    Disabled,
+    #[error("the auth method `{0}` does not admit pod agents; log in with the servers' inject.auth_method")]
+    OtherMethod(Name),
+    #[error("the auth method `{0}` cannot identify pods; set inject.auth_method to a method of type kubernetes")]
+    NotKubernetes(Name),
+    #[error(
+        "the Kubernetes namespace `{0}` may not run pod agents; add it to the servers' inject.namespaces \
+         (injector.namespaces in the Helm chart)"
+    )]
+    UnlistedNamespace(String),
+    #[error("the token is not bound to a pod; log in with a token that Kubernetes projects into the agent's pod")]
+    UnboundToken,
+    #[error(
+        "the binding rules of the auth method grant the pod {0} no service identity; add a rule with the BindType \
+         `service`"
+    )]
+    NoService(ProvenPod),
+    #[error(
+        "the agent of the pod {0} may not log in Unix users or other pods; remove its socket.* settings, so that it \
+         logs in with the pod's own token"
+    )]
+    CallerLogin(ProvenPod),
+    #[error("the agent was removed or replaced; restart it")]
+    Removed,
+}
+
+impl From<PodAgentRefusal> for ServiceError {
+    fn from(refusal: PodAgentRefusal) -> Self {
+        Self::PermissionDenied(refusal.to_string())
+    }
+}
+
+/// Verifies a pod's credential, and returns the name of its agent together with the pod.
+pub async fn bound_pod(session: &dyn Session, request: &LoginRequest) -> Result<(Name, ProvenPod), ServiceError> {
+    let method_name = parse_method_name(request.auth_method.as_deref())?;
+    let bearer = bearer_token(request.bearer_token.as_ref())?;
+    let settings = &session.server().inject;
+
+    let view = session.committed_view().await?;
+    view.state().cluster().require(POD_AGENTS)?;
+    let method = find_method(view.state(), &method_name)?;
+    check_method(settings, &method_name)?;
+
+    let proof = authenticate(session, method, bearer).await?;
+    proof.set_as_actor(session, &method_name);
+    let pod = proven_pod(settings, &proof)?;
+    let agent_name = pod_agent_name(&pod.uid).ok_or(PodAgentRefusal::UnboundToken)?;
+
+    // The call to Kubernetes can be slow, so read the state again to pick up changes made in the meantime.
+    let view = session.committed_view().await?;
+    require_service(session.server(), view.state(), &pod, &proof)?;
+
+    log::info!(%pod, node = agent_name.as_str(), "authorized a pod's agent to join");
+    Ok((agent_name, pod))
+}
+
+fn check_method(settings: &InjectConfig, method: &Name) -> Result<(), PodAgentRefusal> {
+    if settings.namespaces.is_empty() {
+        return Err(PodAgentRefusal::Disabled);
+    }
+    if settings.auth_method != *method {
+        return Err(PodAgentRefusal::OtherMethod(method.clone()));
+    }
+    Ok(())
+}
+
+fn proven_pod(settings: &InjectConfig, proof: &VerifiedIdentity) -> Result<ProvenPod, PodAgentRefusal> {
+    let method = settings.auth_method.clone();
+    let Some(account) = &proof.account else { return Err(PodAgentRefusal::NotKubernetes(method)) };
+
+    let namespace = account.namespace.clone();
+    if !settings.namespaces.contains(&namespace) {
+        return Err(PodAgentRefusal::UnlistedNamespace(namespace));
+    }
+
+    let pod_field = |field: &str| {
+        let value = proof.fields["pod"][field].as_str().filter(|value| is_object_name(value));
+        value.map(str::to_owned).ok_or(PodAgentRefusal::UnboundToken)
+    };
+    Ok(ProvenPod { method, namespace, name: pod_field("name")?, uid: pod_field("uid")? })
+}
+
+fn require_service(
+    server: &ServerContext,
+    state: &State,
+    pod: &ProvenPod,
+    proof: &VerifiedIdentity,
+) -> Result<(), ServiceError> {
+    let method = find_method(state, &pod.method)?;
+    let evaluated = evaluate_rules(server, state, method, &proof.fields);
+    let (token, _) = bind_permissions(state, method, proof, &evaluated, None)?;
+
+    if local_services(state, &token, &server.identity.datacenter).is_empty() {
+        return Err(PodAgentRefusal::NoService(pod.clone()).into());
+    }
+    Ok(())
+}
+
+/// Refuses an agent that may not identify its callers. A removed key has no pod either, so it is refused first.
+pub fn require_host_agent(state: &State, agent: &Agent) -> Result<(), ServiceError> {
+    state.cluster().agent_by_key(&agent.public_key).ok_or(PodAgentRefusal::Removed)?;
+
+    let Some(pod) = state.cluster().proven_pod(&agent.public_key) else { return Ok(()) };
+    Err(PodAgentRefusal::CallerLogin(ProvenPod::clone(pod)).into())
+}
+
+/// Returns the pod agent whose removal must delete the token of this login.
+pub(super) fn owning_agent(state: &State, method: &AuthMethod, proof: &VerifiedIdentity) -> Option<Name> {
+    // An attested login belongs to the agent of the pod's node.
+    let uid = proof.fields["pod"]["uid"].as_str().filter(|_| proof.fields[ATTESTED] != true)?;
+    state.cluster().agent_of_pod(&method.name, uid).map(|agent| agent.node.clone())
+}
+
+/// Refuses the login of a sidecar whose agent was removed. Kubernetes accepts a deleted pod's credential for several
+/// seconds, and no later removal would delete the new token.
+pub(super) fn check_sidecar_login(
+    state: &State,
+    method: &AuthMethod,
+    proof: &VerifiedIdentity,
+    request: &LoginRequest,
+) -> Result<(), ServiceError> {
+    if request.meta.contains_key(SIDECAR_META_KEY) && owning_agent(state, method, proof).is_none() {
+        return Err(PodAgentRefusal::Removed.into());
+    }
+    Ok(())
+}
