@@ -51,6 +51,7 @@ mod old_copies;
 mod open_files;
 mod other_datacenter;
 mod partner_rotation;
+mod pod_agents;
 mod primary_outage;
 mod proxies;
 mod proxy_failures;

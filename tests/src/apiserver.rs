@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::{http::Http, ports::free_address, program, tls::root_store, wait};
@@ -104,6 +105,12 @@ impl RealApiServer {
             .stderr(fs::File::create(path("server.log"))?)
             .spawn()
             .context("failed to start kube-apiserver")
+    }
+
+    /// Sends a signal to the API server. SIGSTOP starts an outage, and SIGCONT ends it.
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        let server = self.processes.last().context("the API server is not running")?;
+        Ok(kill_process(Pid::from_child(server), signal)?)
     }
 
     /// Returns the path of the file with the server's certificate and its CA.
