@@ -96,6 +96,15 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
             matches!(next_update(stream, 4).await, Update::Unavailable(reason) if reason.contains("none of the ACL tokens"))
         );
 
+        // The server looks up an unknown token at the leader. The second request races with that lookup.
+        for number in (10..50).step_by(2) {
+            subscribe(number, What::Token(vec![7; 16].into())).await;
+            subscribe(number + 1, destination("payments")).await;
+
+            let update = next_update(stream, number + 1).await;
+            assert!(matches!(update, Update::Unavailable(_)), "a pending lookup granted access: {update:?}");
+        }
+
         // Deleting the ACL token cancels the agent's subscriptions that the token authorized.
         let accessor = token["AccessorID"].as_str().expect("the token has no AccessorID");
         let delete = || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None);

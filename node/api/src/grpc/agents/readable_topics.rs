@@ -54,15 +54,12 @@ pub(super) struct ReadableTopics {
 }
 
 /// Identifies the ACL token that lets an agent read a topic, by the number of the agent's subscription to that token.
-/// `None` means that token lookups are still pending, and one of those tokens may grant the access.
-type AuthorizingToken = Option<u32>;
+type AuthorizingToken = u32;
 
 /// The inputs for checking a token's permissions: the state and the cluster time.
 pub(super) struct PermissionCheck<'a> {
     pub(super) state: &'a State,
     pub(super) now: Timestamp,
-    /// Whether the stream has token lookups pending at the leader.
-    pub(super) has_pending_lookups: bool,
 }
 
 impl PermissionCheck<'_> {
@@ -80,7 +77,7 @@ impl PermissionCheck<'_> {
         subscriptions: &Subscriptions,
         hint: u32,
         protected: &ProtectedTopic,
-    ) -> AuthorizingToken {
+    ) -> Option<AuthorizingToken> {
         let hint = subscriptions.topic(hint).map(|topic| (hint, topic));
 
         // Try the newest first: an older agent subscribes to the token just before the destination.
@@ -102,13 +99,12 @@ impl ReadableTopics {
         subscriptions: &Subscriptions,
         permissions: &PermissionCheck<'_>,
     ) -> bool {
-        let token = permissions.authorizing_token(subscriptions, hint, protected);
-        let is_allowed = token.is_some() || permissions.has_pending_lookups;
-        if is_allowed {
-            self.topics.insert(number, (protected.clone(), token));
-            self.by_token.entry(token).or_default().insert(number);
-        }
-        is_allowed
+        // A token whose lookup is pending grants nothing, because any unknown secret starts a lookup.
+        let Some(token) = permissions.authorizing_token(subscriptions, hint, protected) else { return false };
+
+        self.topics.insert(number, (protected.clone(), token));
+        self.by_token.entry(token).or_default().insert(number);
+        true
     }
 
     /// Removes the subscription.
@@ -122,8 +118,8 @@ impl ReadableTopics {
         }
     }
 
-    /// Checks the topics again after the permissions of token `changed` have changed, or after a token lookup has
-    /// finished (`None`). Removes and returns the subscriptions that no token authorizes any longer.
+    /// Checks the topics again after the permissions of token `changed` have changed. Removes and returns the
+    /// subscriptions that no token authorizes any longer.
     pub(super) fn remove_unauthorized(
         &mut self,
         changed: AuthorizingToken,
@@ -133,7 +129,7 @@ impl ReadableTopics {
         let mut unauthorized = Vec::new();
         for number in self.by_token.remove(&changed).unwrap_or_default() {
             let Some((protected, _)) = self.topics.remove(&number) else { continue };
-            if !self.try_add(number, &protected, changed.unwrap_or_default(), subscriptions, permissions) {
+            if !self.try_add(number, &protected, changed, subscriptions, permissions) {
                 unauthorized.push((number, protected));
             }
         }
