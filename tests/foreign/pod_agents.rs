@@ -53,10 +53,11 @@ impl Setup {
         let kubernetes = PodCluster::start(&cluster).expect("failed to start Kubernetes");
 
         for command in [
+            "create serviceaccount default",
             "create role server-ca --verb=create,patch --resource=configmaps",
             "create rolebinding server-ca --role=server-ca --serviceaccount=shop:reviewer",
         ] {
-            kubernetes.kubectl(command).expect("failed to authorize the reviewer");
+            kubernetes.kubectl(command).expect("failed to prepare the namespace");
         }
 
         let setup = Self { operator: cluster.any().client().with_token(&cluster.token), cluster, kubernetes };
@@ -220,6 +221,25 @@ fn an_api_outage_removes_nothing_and_ended_pods_are_removed_afterward() {
     setup.delete_pod("replaced");
     setup.create_pod("replaced");
     setup.wait_for_table_sizes(&before);
+}
+
+#[test]
+#[ignore = "run by .ci/full slow"]
+fn a_missing_permission_removes_an_agent_only_if_its_namespace_was_deleted() {
+    let setup = Setup::new(1);
+    let before = setup.table_sizes();
+    drop(setup.start_pods(["killed".into()]));
+    let with_pod = setup.table_sizes();
+
+    let forbid_pods = r#"patch clusterrole carrack-pod-reviewer --type=json -p=[{"op":"remove","path":"/rules/2"}]"#;
+    setup.kubernetes.kubectl(forbid_pods).unwrap();
+    setup.wait_for_problems("the missing permission", |problems| problems.contains("may not get pods"));
+    assert_eq!(setup.table_sizes(), with_pod);
+
+    // This API server has no namespace controller, which would delete the account with its namespace.
+    setup.kubernetes.kubectl("delete serviceaccount default").unwrap();
+    setup.wait_for_table_sizes(&before);
+    setup.wait_until_green();
 }
 
 #[test]

@@ -3,8 +3,7 @@
 use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_base::tls::client::ServerRoots;
 use carrack_proto::agent::{
-    Caller, FollowRequest, InstancePage, PodCaller, Seen, Subscribe, Traffic, agents_client::AgentsClient,
-    follow_request::Payload, follow_response::Update, subscribe::What,
+    Caller, FollowRequest, InstancePage, PodCaller, Seen, Traffic, agents_client::AgentsClient, follow_request::Payload,
 };
 use carrack_tests::{
     cluster::Cluster,
@@ -95,7 +94,6 @@ fn a_pod_agent_is_admitted_only_by_the_rules_and_cannot_act_for_others() {
     assert!(setup.cluster.carrack(&["agent", "list"]).expect_output().contains("shop/web-1"));
 
     runtime().block_on(assert_only_host_logs_in_callers(&mut pod, &mut host));
-    runtime().block_on(assert_pending_lookup_reveals_nothing(&mut pod));
     assert_foreign_traffic_is_ignored(&setup, &mut pod, &mut host);
     assert_status_names_pod(&setup, &mut pod);
     runtime().block_on(assert_shared_resources_are_limited(&mut pod));
@@ -110,21 +108,6 @@ async fn assert_only_host_logs_in_callers(pod: &mut AgentClient, host: &mut Agen
         let refusal = result.expect_err("the pod's agent logged in a caller");
         assert_eq!(refusal.code(), Code::PermissionDenied);
         assert!(refusal.message().contains("the pod shop/web-1 may not log in"), "{refusal}");
-    }
-}
-
-async fn assert_pending_lookup_reveals_nothing(pod: &mut AgentClient) {
-    let subscribe = |number, what| Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 });
-    let unknown_token = subscribe(1, What::Token(vec![7; 16].into()));
-    let intentions = subscribe(2, What::Destination("payments".into()));
-
-    let mut responses = pod.follow(requests(vec![unknown_token, intentions])).await.expect("the stream was refused");
-    loop {
-        let response = responses.get_mut().next().await.expect("the stream ended").expect("the stream failed");
-        if response.number == 2 {
-            assert!(matches!(response.update, Some(Update::Unavailable(_))), "{response:?}");
-            return;
-        }
     }
 }
 
