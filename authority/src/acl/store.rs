@@ -228,11 +228,6 @@ impl Acl {
         self.logins.get(method).into_iter().flatten().copied().collect()
     }
 
-    /// Returns the pod agent whose removal deletes a login token.
-    pub fn login_agent(&self, accessor: AccessorId) -> Option<&Name> {
-        self.login_agents.get(&accessor)
-    }
-
     /// Returns the accessor IDs of the login tokens of a pod agent's pod.
     pub fn logins_of_agent(&self, agent: &Name) -> Vec<AccessorId> {
         self.logins_by_agent.get(agent).into_iter().flatten().copied().collect()
