@@ -167,12 +167,30 @@ agent:
   nodeSelector: {}
   tolerations: []
 
+# Adds an agent and a proxy to annotated pods. See docs/guides/injection.md. Most changes restart the servers.
+injector:
+  # Existing namespaces whose pods may have sidecars, except for this release's namespace and kube-system.
+  namespaces: []
+  # With false, there is no admission webhook, and you add the sidecars with `carrack inject`.
+  webhook: true
+  # The cpu and memory of each sidecar. Default: {requests: {cpu: 10m, memory: 32Mi}}.
+  resources: {}
+  # How a name in an annotation becomes a service name. Default: "{name}.{namespace}", as in auth.defaultBindingRule.
+  serviceName: ""
+  # Only for servers with --https-cert-file: that certificate's CA as PEM, for the API server and the sidecars.
+  caBundle: ""
+  # The networks from which the API server calls the webhook. Required if networkPolicy.clients is set.
+  apiServerCIDRs: []
+
 # Routes mTLS connections to and from other datacenters. See docs/guides/gateways.md.
 gateway:
   enabled: false
   replicas: 2
   # Server names and their addresses, such as {"*.dc2.internal.example.org": ["gateway.dc2.example.org:8443"]}.
   routes: {}
+  # Gives each gateway an agent with agent.resources, and registers it as mesh-gateway. A route can then be
+  # {catalog: [10.1.0.0/16]}. If you set this after the installation, first create the binding rule from the guide.
+  register: false
   service:
     # Other clusters need LoadBalancer or NodePort.
     type: ClusterIP

@@ -54,9 +54,13 @@ app.kubernetes.io/component: server
 https://{{ include "carrack.name" . }}.{{ .Release.Namespace }}.svc:8501
 {{- end }}
 
+{{- define "carrack.image" -}}
+{{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
+{{- end }}
+
 {{- /* The fields that all containers share. */}}
 {{- define "carrack.container" -}}
-image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+image: {{ include "carrack.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 # Only the user 65532 can enter the image's working directory.
 workingDir: /

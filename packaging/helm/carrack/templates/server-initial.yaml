@@ -41,6 +41,15 @@ data:
           "BindType": "node",
           "BindName": "${pod.node}"
         }
+        {{- if (.Values.gateway | default dict).register }},
+        {
+          "AuthMethod": "kubernetes",
+          "Description": "The gateways register as mesh-gateway",
+          "Selector": {{ include "carrack.gatewayAccountSelector" . | toJson }},
+          "BindType": "service",
+          "BindName": "mesh-gateway"
+        }
+        {{- end }}
       ]
     }
 {{- end }}

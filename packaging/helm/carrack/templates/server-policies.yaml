@@ -31,6 +31,23 @@ spec:
     - podSelector:
         matchLabels:
           {{- include "carrack.selector" . | nindent 10 }}
+  {{- $injector := include "carrack.injector" . | fromJson }}
+  {{- with $injector.namespaces }}
+  # The agents of injected pods.
+  - ports: [{port: 8501}, {port: 8503}]
+    from:
+    - namespaceSelector:
+        matchExpressions:
+        - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
+  {{- end }}
+  {{- if and $injector.webhook $injector.apiServerCIDRs }}
+  # The API server's calls to the webhook.
+  - ports: [{port: 8501}]
+    from:
+    {{- range $injector.apiServerCIDRs }}
+    - ipBlock: {cidr: {{ quote . }}}
+    {{- end }}
+  {{- end }}
   {{- $listeners := include "carrack.listeners" . | fromJson }}
   {{- $groups := dict "clients" (list 8501 8503 $listeners.istio $listeners.linkerd | compact) "datacenters" (list 8302) "monitoring" (list 9102) }}
   {{- with $listeners.bundle }}{{ $_ := set $groups "trustDomains" (list .) }}{{ end }}

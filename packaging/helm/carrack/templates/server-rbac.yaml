@@ -2,6 +2,7 @@
 {{- $name := printf "%s-server" (include "carrack.name" .) }}
 {{- $unique := printf "%s:%s" .Release.Namespace $name }}
 {{- $subjects := list (dict "kind" "ServiceAccount" "name" $name "namespace" .Release.Namespace) }}
+{{- $injector := include "carrack.injector" . | fromJson }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -21,6 +22,9 @@ rules:
 {{- if and .Values.agent.enabled .Values.agent.identifyPods }}
 - {apiGroups: [""], resources: [pods], verbs: [get, list]}
 {{- end }}
+{{- if $injector.publishesCA }}
+- {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [{{ quote $injector.name }}], verbs: [patch]}
+{{- end }}
 {{- with .Values.auth.signerName }}
 - {apiGroups: [certificates.k8s.io], resources: [podcertificaterequests], verbs: [get, list, watch]}
 - {apiGroups: [certificates.k8s.io], resources: [podcertificaterequests/status], verbs: [update]}
@@ -36,7 +40,7 @@ metadata:
     {{- include "carrack.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $unique }}}
 subjects: {{ toJson $subjects }}
-{{- range prepend .Values.auth.publishServerCATo .Release.Namespace | uniq }}
+{{- range concat (list .Release.Namespace) .Values.auth.publishServerCATo $injector.namespaces | uniq }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -47,6 +51,10 @@ metadata:
     {{- include "carrack.labels" $ | nindent 4 }}
 rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [carrack-server-ca], verbs: [create, patch]}
+{{- if has . $injector.agentNamespaces }}
+# The leader removes the agents of pods that no longer run.
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -22,6 +22,12 @@
 {{- $any := include "carrack.anyAddress" . }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
 {{- $httpsNames := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) }}
+{{- $injector := include "carrack.injector" . | fromJson }}
+{{- $annotations := .Values.server.podAnnotations }}
+{{- if $injector.hasOwnCA }}
+{{- /* A server reads the file only when it starts. */}}
+{{- $annotations = merge (dict "checksum/injector-ca" (sha256sum $injector.caBundle)) ($annotations | default dict) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -38,7 +44,7 @@ spec:
   template:
     metadata:
       labels: {{ include "carrack.podLabels" (list . "server") }}
-      annotations: {{ toJson .Values.server.podAnnotations }}
+      annotations: {{ toJson $annotations }}
     spec:
       serviceAccountName: {{ $name }}-server
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
@@ -119,6 +125,9 @@ spec:
         - --backup-interval={{ .Values.backup.interval }}
         - --backup-retain={{ .Values.backup.retain }}
         {{- end }}
+        {{- with include "carrack.injectorArgs" . | trim }}
+        {{- nindent 8 . }}
+        {{- end }}
         {{- range .Values.server.extraArgs }}
         - {{ quote . }}
         {{- end }}
@@ -157,6 +166,9 @@ spec:
         {{- if .Values.backup.enabled }}
         - {name: backups, mountPath: /var/backups/carrack}
         {{- end }}
+        {{- if $injector.hasOwnCA }}
+        - {name: injector-ca, mountPath: /etc/carrack/injector-ca, readOnly: true}
+        {{- end }}
         {{- range .Values.server.extraVolumeMounts }}
         - {{ toJson . }}
         {{- end }}
@@ -186,6 +198,10 @@ spec:
       {{- with $restore.volume }}
       - {{ merge (dict "name" "restore") . | toJson }}
       {{- end }}
+      {{- end }}
+      {{- if $injector.hasOwnCA }}
+      - name: injector-ca
+        configMap: {name: {{ $name }}-injector-ca}
       {{- end }}
       {{- range .Values.server.extraVolumes }}
       - {{ toJson . }}
