@@ -71,6 +71,7 @@ class Pod:
     def __init__(self, cluster, namespace, name, template):
         self.cluster, self.namespace, self.name, self.spec = cluster, namespace, name, template["spec"]
         self.host, self.container, self.volumes = f"{name}.{namespace}", None, {}
+        self.sidecars = []
         labels = template["metadata"].get("labels", {})
         metadata = {"name": name, "namespace": namespace, "labels": labels}
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {**self.spec, "nodeName": "node-1"}}
@@ -100,6 +101,8 @@ class Pod:
         path.mkdir(parents=True, exist_ok=True)
         if "emptyDir" in volume:
             path.chmod(0o777)
+        for projection in volume.get("projected", {}).get("sources", []):
+            (path / projection["serviceAccountToken"]["path"]).write_text(self.token)
         source = volume.get("secret") or volume.get("configMap")
         if source:
             kind = "secret" if "secret" in volume else "configmap"
@@ -132,8 +135,18 @@ class Pod:
         (self.volumes["account"] / "token").write_text(self.token)
         shutil.copy(self.cluster.ca, self.volumes["account"] / "ca.crt")
         for container in self.spec.get("initContainers", []):
-            run(*self.command(container))
+            if container.get("restartPolicy") == "Always":
+                self.start_sidecar(container)
+            else:
+                run(*self.command(container))
         self.container = Container(self.host, self.command(self.spec["containers"][0]))
+
+    def start_sidecar(self, container):
+        name = f"{container['name']}.{self.host}"
+        self.sidecars.append(Container(name, self.command(container)))
+
+        request = container["startupProbe"]["httpGet"]
+        wait_for(f"{name} to start", lambda: get(self.address, request["port"], request["path"])[0] == 200)
 
     def execute(self, *arguments):
         return json.loads(run(*self.command(self.spec["containers"][0], [*arguments, "--format=json"])).stdout)
