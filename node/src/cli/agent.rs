@@ -306,6 +306,6 @@ async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<
     output.line(&format!("Agent {} is removed. The servers no longer accept its key.", visible(node)))?;
     output.line(
         "Certificates that the agent holds stay valid until they expire. To revoke access, also delete the ACL \
-         tokens that were used on its host.",
+         tokens that were used on its host. For a sidecar, delete its pod or its binding rule, or it logs in again.",
     )
 }

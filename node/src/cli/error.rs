@@ -14,8 +14,8 @@ use carrack_base::{
 };
 use carrack_client::{
     endpoints::{
-        CREATE_FEDERATION_TOKEN, CREATE_JOIN_TOKEN, CREATE_POLICY, CREATE_ROLE, LIST_SERVICES, LOG_IN,
-        READ_AGENT_CACHE, READ_STATUS,
+        CREATE_FEDERATION_TOKEN, CREATE_JOIN_TOKEN, CREATE_POLICY, CREATE_ROLE, LIST_SERVICES, LOG_IN, LOG_IN_AGENT,
+        LOG_IN_POD_AGENT, READ_AGENT_CACHE, READ_STATUS,
     },
     error_reason::ErrorReason,
 };
@@ -491,6 +491,9 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         (_, 403) if request.ends_with(LOG_IN.operation.path) => {
             "pass a different bearer token with --bearer-token-file"
         }
+        // An agent's login uses no ACL token, and the server's message names the remedy.
+        (_, 403) if request.ends_with(LOG_IN_AGENT.operation.path) => return None,
+        (_, 403) if request.ends_with(LOG_IN_POD_AGENT.operation.path) => return None,
         (Some(ErrorReason::Halted), _) => "`carrack ca status` shows in which datacenters issuance is halted",
         (Some(ErrorReason::NoLeader), _) => {
             "electing a leader requires a majority of the servers to be running and connected to each other; \

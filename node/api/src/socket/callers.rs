@@ -331,7 +331,11 @@ impl Callers {
 
         let unavailable = |text: String| IdentityError::Unavailable(text);
         let response = send_to_server(&self.link, &self.state_cache, request, LOGIN_TIMEOUT).await;
-        let response = response.map_err(|error| unavailable(error.to_string()))?;
+        let response = response.map_err(|error| {
+            unavailable(format!(
+                "cannot log in, which needs a server and the platform of the auth method `{method}`: {error}"
+            ))
+        })?;
 
         let text = String::from_utf8_lossy(&response.body);
         match response.status {

@@ -17,7 +17,8 @@ pub(crate) const UPSTREAM_HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const QUERY_KEYWORD: &str = "prepared_query";
 const PARTS_MAX: usize = 3;
 const UPSTREAMS_FORM: &str = "a string of comma-separated NAME[.NAMESPACE]:PORT[:DATACENTER] or \
-    prepared_query:NAME:PORT, with ports from 1 to 65535, such as \"db:5432,cache.shared:6379\"";
+    prepared_query:NAME:PORT, with ports from 1 to 65535, such as \"db:5432,cache.shared:6379\", and without a DNS \
+    suffix such as .svc";
 
 pub(crate) struct Upstream {
     /// The service or query as the annotation spells it.

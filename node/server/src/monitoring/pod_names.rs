@@ -17,6 +17,6 @@ pub(crate) fn append_pod_names(state: &State, message: &mut String) {
     let notes: BTreeSet<_> = notes.collect();
 
     if !notes.is_empty() {
-        message.push_str(&format!(" ({})", Vec::from_iter(notes).join(", ")));
+        message.push_str(&format!(" ({}; deleting a pod removes its agent)", Vec::from_iter(notes).join(", ")));
     }
 }

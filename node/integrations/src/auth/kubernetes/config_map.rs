@@ -41,7 +41,8 @@ impl Kubernetes {
                     .map_or("the reviewer's service account".into(), |user| Redacted::new(user).to_string());
                 Err(KubernetesError::ReviewerToken(format!(
                     "{user} may not create and patch configmaps in the Kubernetes namespace {namespace}; bind it to \
-                     a Role in that namespace that allows both"
+                     a Role in that namespace that allows both. If the namespace was deleted, remove it from \
+                     inject.namespaces and from the auth method"
                 )))
             }
             StatusCode::NOT_FOUND => {
