@@ -32,6 +32,12 @@ mod linux {
 
     /// Stops other processes of the same user from reading this process's memory.
     pub(crate) fn deny_debuggers() -> Result<(), Errno> {
+        // Before Linux 6.4, rustix reads the tick rate from `/proc/self/auxv` on first use, and panics if it cannot.
+        // That file belongs to root once the process is not dumpable, so make rustix cache it now.
+        if fs::File::open("/proc/self/auxv").is_ok() {
+            std::hint::black_box(clock_ticks_per_second());
+        }
+
         set_dumpable_behavior(DumpableBehavior::NotDumpable)
     }
 
