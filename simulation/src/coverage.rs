@@ -259,6 +259,14 @@ coverage_points! {
     CatalogCommandFull = "a catalog command reached its size limit",
     /// An agent caused catalog commands at the highest permitted rate.
     CatalogRateReached = "an agent's reports reached their rate limit",
+    /// A server refused a pod agent's `LogIn` or `LogInPod`.
+    PodAgentLoginRefused = "a pod agent was refused another identity",
+    /// A pod agent removed itself while the API server still reported its pod as running.
+    PodAgentLeft = "a pod agent left on SIGTERM",
+    /// The leader removed a pod agent that had not left.
+    PodAgentRemoved = "the agent of an ended pod was removed",
+    /// A rotation finished without waiting for the pods that had ended, or for their certificates.
+    RotatedAfterPodsEnded = "a rotation ignored the pods that had ended",
 }
 
 /// The coverage points that a simulation run has reached.

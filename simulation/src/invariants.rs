@@ -12,6 +12,7 @@ pub(crate) mod issuance;
 pub mod log_model;
 pub mod observations;
 mod path_validator;
+pub(crate) mod pod_agents;
 pub(crate) mod raft;
 pub mod received_leaf;
 pub(crate) mod revocation;
@@ -142,6 +143,7 @@ impl DatacenterInvariants {
             Box::new(raft::connected_majority_elects::ConnectedMajorityElects::default()),
             Box::new(discovery::registration_is_authorized::RegistrationIsAuthorized),
             Box::new(discovery::catalog_writes_bounded::CatalogWritesBounded::default()),
+            Box::new(pod_agents::running_pod_is_kept::RunningPodIsKept),
             Box::new(coverage_observer::CoverageObserver::default()),
         ];
 

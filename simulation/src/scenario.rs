@@ -3,6 +3,7 @@
 
 pub mod absences;
 mod discovery;
+mod pod_agents;
 mod proxies;
 pub mod takeover;
 pub mod year;
@@ -93,6 +94,9 @@ pub struct Scenario {
     /// Whether proxies register instances and find their upstreams in the catalog, instead of the usual workloads.
     #[serde(default)]
     pub has_discovery: bool,
+    /// Whether each agent is the sidecar of a pod, instead of running the usual workloads.
+    #[serde(default)]
+    pub has_pod_agents: bool,
     /// The change that the operator makes while parties are absent, instead of running the usual workloads.
     #[serde(default)]
     pub trust_change: Option<TrustChange>,
@@ -184,6 +188,7 @@ impl Scenario {
             has_takeover: false,
             has_proxies: false,
             has_discovery: false,
+            has_pod_agents: false,
             trust_change: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
@@ -206,6 +211,9 @@ impl Scenario {
         }
         if discovery::is_discovery_seed(seed) {
             return scenario.with_discovery();
+        }
+        if pod_agents::is_pod_agent_seed(seed) {
+            return scenario.with_pod_agents();
         }
 
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
@@ -245,7 +253,7 @@ impl Scenario {
 
     /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.
     pub const fn is_scripted(&self) -> bool {
-        self.has_takeover || self.has_proxies || self.has_absences() || self.has_discovery
+        self.has_takeover || self.has_proxies || self.has_absences() || self.has_discovery || self.has_pod_agents
     }
 
     /// Returns whether file-based programs run while agents and datacenters are absent.

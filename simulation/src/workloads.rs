@@ -20,6 +20,7 @@ pub(crate) mod proxies;
 mod record;
 mod registers;
 mod root_lineage;
+pub(crate) mod sidecars;
 mod status_client;
 mod svids;
 mod tokens;

@@ -5,6 +5,7 @@
 pub mod agent;
 pub mod clock;
 pub mod data_directory;
+pub(crate) mod injected_pod;
 pub mod kubernetes;
 pub mod network;
 mod report;
@@ -29,6 +30,7 @@ pub use self::report::Report;
 use self::{
     agent::AgentHost,
     clock::{HostClock, SimulationClock},
+    injected_pod::InjectedPod,
     roles::RoleTracker,
     server::{Phase, Server},
     shared::{DriverRequest, OperatorJob, RunContext, Stage},
@@ -73,7 +75,7 @@ pub struct SimulationRun {
     injector: FaultInjector,
     invariants: Invariants,
     /// The invariants for a run with an operator script. They replace `invariants`, which assume that no committed
-    /// entry is ever lost. A service discovery run loses none, so it keeps `invariants`.
+    /// entry is ever lost. A run with service discovery or pod agents loses none, so it keeps `invariants`.
     takeover: Option<TakeoverInvariants>,
     roles: RoleTracker,
     random: Stream,
@@ -149,7 +151,8 @@ impl SimulationRun {
 
         let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
-        let replaces_invariants = shared.scenario.is_scripted() && !shared.scenario.has_discovery;
+        let scenario = &shared.scenario;
+        let replaces_invariants = scenario.is_scripted() && !scenario.has_discovery && !scenario.has_pod_agents;
         let takeover = replaces_invariants.then(TakeoverInvariants::default);
         Self {
             sim,
@@ -464,7 +467,8 @@ fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc
 
 fn agents(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc<AgentHost>> {
     let hosts = scenario.mesh.agents.iter().enumerate().map(|(number, datacenter)| {
-        let name = format!("agent{}", number + 1);
+        let name =
+            if scenario.has_pod_agents { InjectedPod(number).agent_name() } else { format!("agent{}", number + 1) };
         let host = host_name(*datacenter, &name);
         let disk = Disk::new(&host, Seed(scenario.seed));
         let agent = AgentHost::new(*datacenter, &name, &host, disk, HostClock::new(clock.clone()));
@@ -491,6 +495,9 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
     if scenario.has_proxies {
         flags.insert("listen.linkerd", format!("0.0.0.0:{}", workloads::proxies::LINKERD_PORT));
         flags.insert("listen.istio", format!("0.0.0.0:{}", workloads::proxies::ISTIO_PORT));
+    }
+    if scenario.has_pod_agents {
+        flags.insert("inject.namespaces", kubernetes::NAMESPACE.to_owned());
     }
     if is_alone {
         flags.insert("listen.wan", "off".to_owned());

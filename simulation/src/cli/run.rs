@@ -71,6 +71,12 @@ pub(super) struct RunArgs {
     /// Choose a random range of seeds in which proxies use the service catalog while servers and agents fail
     #[arg(long, conflicts_with_all = ["from", "regressions", "takeovers", "proxies", "absences", "switchovers"])]
     discovery: bool,
+    /// Choose a random range of seeds in which pods with their own agents end while the Kubernetes API server fails
+    #[arg(
+        long,
+        conflicts_with_all = ["from", "regressions", "takeovers", "proxies", "absences", "switchovers", "discovery"]
+    )]
+    pod_agents: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -110,6 +116,7 @@ impl RunArgs {
             None if self.absences => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 3 * SEEDS_PER_BLOCK,
             None if self.switchovers => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 4 * SEEDS_PER_BLOCK,
             None if self.discovery => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 5 * SEEDS_PER_BLOCK,
+            None if self.pod_agents => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 6 * SEEDS_PER_BLOCK,
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));

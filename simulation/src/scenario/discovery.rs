@@ -23,8 +23,17 @@ impl Scenario {
     pub(super) fn with_discovery(mut self) -> Self {
         let random = &mut Seed(self.seed).stream("discovery scenario");
         self.has_discovery = true;
+        self.configure_for_catalog(vec![PRIMARY; random.random_range(2..=3)]);
+
+        self.plan = plan_for_discovery(&self, Seed(self.seed));
+        self.chaos = end_of(&self.plan);
+        self
+    }
+
+    /// Configures one datacenter whose only clients are these agents and their proxies.
+    pub(super) fn configure_for_catalog(&mut self, agents: Vec<usize>) {
         self.servers = 3;
-        self.mesh = MeshScenario { agents: vec![PRIMARY; random.random_range(2..=3)], allows_by_default: true };
+        self.mesh = MeshScenario { agents, allows_by_default: true };
         self.clients = 0;
         self.identities = 0;
         self.has_crl_subscribers = false;
@@ -41,9 +50,5 @@ impl Scenario {
         self.raft.heartbeat_interval = Duration::from_millis(500);
         self.raft.election_timeout_min = Duration::from_millis(1500);
         self.raft.election_timeout_max = Duration::from_millis(3000);
-
-        self.plan = plan_for_discovery(&self, Seed(self.seed));
-        self.chaos = end_of(&self.plan);
-        self
     }
 }

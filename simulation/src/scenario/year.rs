@@ -63,6 +63,7 @@ impl Scenario {
             has_takeover: false,
             has_proxies: false,
             has_discovery: false,
+            has_pod_agents: false,
             trust_change: None,
             has_crl_subscribers: false,
             has_key_encryption: false,

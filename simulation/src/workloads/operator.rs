@@ -106,7 +106,11 @@ impl Operator {
                 tokio::task::spawn_local(liveness::check(self.shared.clone(), datacenter));
             }
         }
-        self.join_agents().await?;
+
+        // Pod agents join later, while faults are injected.
+        if !self.shared.scenario.has_pod_agents {
+            self.join_agents().await?;
+        }
 
         self.shared.workload_record().is_formed = true;
         self.shared.mark(CoveragePoint::Formed);

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::{
     clock::HostClock,
     data_directory::DiskDataDirectory,
+    injected_pod::InjectedPod,
     network::SimulatedNetwork,
     server::Phase,
     shared::{RunContext, Stage},
@@ -33,7 +34,7 @@ use crate::{
     },
     disk::Disk,
     trace::{EventDetail, Kind, ProcessLifecycle},
-    workloads,
+    workloads::{self, sidecars},
 };
 
 /// The directory in which an agent stores its identity. It is empty until the agent has joined.
@@ -301,7 +302,7 @@ impl AgentHost {
         let http = ([127, 0, 0, 1], HTTP_PORT).into();
         let options = AgentOptions {
             data_dir: PathBuf::from("/simulated"),
-            http,
+            http: Some(http),
             https: None,
             http_connections: None,
             http_names: Vec::new(),
@@ -317,12 +318,7 @@ impl AgentHost {
         let ports = self.ports(&shared, keys);
         match Agent::start(options, ports.clone()).await {
             Ok(agent) => {
-                if shared.scenario.has_programs() || shared.scenario.has_discovery {
-                    let path = SOCKET.into();
-                    let auth_method = Name::parse("auth method", "unix").expect("the auth method name is invalid");
-                    let pod_auth_method = Name::parse("auth method", NODE_AUTH_METHOD).ok();
-                    let pod_auth_method = pod_auth_method.filter(|_| shared.scenario.has_node_pods);
-                    let socket = SocketSettings { pod_auth_method, ..SocketSettings::new(path, auth_method) };
+                if let Some(socket) = self.socket_settings(&shared) {
                     agent.serve_socket(socket, &ports).expect("failed to listen on the agent's Unix socket");
                     agent.report_traffic();
                 }
@@ -336,6 +332,19 @@ impl AgentHost {
             }
         }
         Ok(())
+    }
+
+    fn socket_settings(&self, shared: &RunContext) -> Option<SocketSettings> {
+        if let Some(pod) = InjectedPod::from_agent(self) {
+            return Some(sidecars::socket_settings(pod));
+        }
+
+        let auth_method = Name::parse("auth method", "unix").expect("the auth method name is invalid");
+        let pod_auth_method = Name::parse("auth method", NODE_AUTH_METHOD).ok();
+        let pod_auth_method = pod_auth_method.filter(|_| shared.scenario.has_node_pods);
+
+        let has_socket = shared.scenario.has_programs() || shared.scenario.has_discovery;
+        has_socket.then(|| SocketSettings { pod_auth_method, ..SocketSettings::new(SOCKET.into(), auth_method) })
     }
 
     async fn serve(self: Arc<Self>, shared: Arc<RunContext>, agent: &Agent) {
@@ -355,7 +364,11 @@ impl AgentHost {
             EventDetail::Life(ProcessLifecycle::Serving),
             "serves as an agent",
         );
-        workloads::start_agent_workloads(&shared, &self).await;
+        match InjectedPod::from_agent(&self) {
+            Some(pod) => sidecars::run(&shared, pod, agent).await,
+            None => workloads::start_agent_workloads(&shared, &self).await,
+        }
+
         // The process runs until its host is crashed.
         std::future::pending().await
     }

@@ -18,7 +18,10 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::shared::{RunContext, Stage};
+use super::{
+    clock::BEGIN,
+    shared::{RunContext, Stage},
+};
 use crate::random::Stream;
 
 /// The audience that a service account token needs in order to log in to carrack.
@@ -36,7 +39,7 @@ struct ServiceAccountToken {
     account: String,
     uid: String,
     audience: String,
-    /// The name and UID of the pod that the token is bound to.
+    /// The name of the pod that the token is bound to. It is also the UID of a pod that was never scheduled.
     pod: Option<String>,
 }
 
@@ -51,6 +54,8 @@ struct Cluster {
     reviewed: BTreeMap<String, u64>,
     /// The scheduled pods, by name.
     pods: BTreeMap<String, ScheduledPod>,
+    /// The behavior for every request, instead of a random one.
+    forced_behavior: Option<ApiServerBehavior>,
 }
 
 /// A pod that is bound to a node.
@@ -59,23 +64,57 @@ pub struct ScheduledPod {
     pub uid: String,
     pub account: String,
     pub node: String,
+    pub state: PodState,
+}
+
+/// Whether a pod runs, or how it has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodState {
+    Running,
+    /// The containers have received SIGTERM, and the API server still reports the pod as running.
+    Stopping,
+    Deleted,
+    /// Another pod has the same name.
+    Replaced,
+    Finished,
+    /// The pod was deleted, but its object remains because its node is unreachable.
+    PastGracePeriod,
+}
+
+/// Returns the UID of a cluster's pod. Pods are numbered in the order in which they were scheduled.
+pub fn pod_uid(number: usize) -> String {
+    format!("00000000-0000-4000-8000-{number:012}")
 }
 
 impl ScheduledPod {
     fn to_object(&self, name: &str) -> Value {
         let metadata = json!({ "namespace": NAMESPACE, "name": name, "uid": self.uid });
-        json!({ "metadata": metadata, "spec": { "nodeName": self.node, "serviceAccountName": self.account } })
+        let spec = json!({ "nodeName": self.node, "serviceAccountName": self.account });
+        let mut object = json!({ "metadata": metadata, "spec": spec });
+
+        match self.state {
+            PodState::Replaced => object["metadata"]["uid"] = json!("successor"),
+            PodState::Finished => object["status"] = json!({ "phase": "Succeeded" }),
+            PodState::PastGracePeriod => object["metadata"]["deletionTimestamp"] = json!(BEGIN.to_string()),
+            PodState::Running | PodState::Stopping | PodState::Deleted => {}
+        }
+        object
     }
 }
 
 /// The way the simulated API server handles a request: correctly, or with one of several faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ApiServerBehavior {
+pub enum ApiServerBehavior {
     Healthy,
     Slow,
     Unavailable,
     ConfirmsNoAudience,
     ReturnsWrongIdentity,
+    /// The reviewer has lost its permission to read pods.
+    Forbidden,
+    /// A load balancer without a route to the API server responds with status 404.
+    Misrouted,
+    Unresponsive,
 }
 
 /// The simulated cluster's ground truth about a service account token.
@@ -133,10 +172,37 @@ impl Kubernetes {
     pub fn schedule_pod(&self, datacenter: usize, name: &str, account: &str, node: &str) -> ScheduledPod {
         let mut clusters = self.lock();
         let pods = &mut clusters.0.entry(datacenter).or_default().pods;
-        let uid = format!("00000000-0000-4000-8000-{:012}", pods.len());
+        let uid = pod_uid(pods.len());
         pods.entry(name.into())
-            .or_insert_with(|| ScheduledPod { uid, account: account.into(), node: node.into() })
+            .or_insert_with(|| ScheduledPod {
+                uid,
+                account: account.into(),
+                node: node.into(),
+                state: PodState::Running,
+            })
             .clone()
+    }
+
+    pub fn pod_state(&self, datacenter: usize, name: &str) -> Option<PodState> {
+        Some(self.lock().0.get(&datacenter)?.pods.get(name)?.state)
+    }
+
+    /// Changes a scheduled pod. Its tokens stay valid, as they briefly do in Kubernetes.
+    pub fn set_pod_state(&self, datacenter: usize, name: &str, state: PodState) {
+        let mut clusters = self.lock();
+        let pods = &mut clusters.0.entry(datacenter).or_default().pods;
+        pods.get_mut(name).expect("the pod was never scheduled").state = state;
+    }
+
+    /// Accepts `token` as a token that is bound to a scheduled pod.
+    pub fn project_token(&self, datacenter: usize, pod: &str, token: String) {
+        let mut clusters = self.lock();
+        let cluster = clusters.0.entry(datacenter).or_default();
+
+        let account = cluster.pods[pod].account.clone();
+        let uid = cluster.accounts[&account].clone();
+        let signed = ServiceAccountToken { account, uid, audience: AUDIENCE.into(), pod: Some(pod.into()) };
+        cluster.signed.insert(token, signed);
     }
 
     /// Signs a token for an existing service account.
@@ -176,12 +242,20 @@ impl Kubernetes {
         self.lock().0.get(&datacenter).is_some_and(|cluster| cluster.deleted.contains_key(uid))
     }
 
+    /// Sets the API server's behavior for all requests. `None` restores the random behavior.
+    pub fn force_behavior(&self, datacenter: usize, behavior: Option<ApiServerBehavior>) {
+        self.lock().0.entry(datacenter).or_default().forced_behavior = behavior;
+    }
+
     /// Draws the API server's behavior and latency for the next request.
-    fn behavior(&self, is_healed: bool) -> (ApiServerBehavior, Duration) {
+    fn behavior(&self, datacenter: usize, is_healed: bool) -> (ApiServerBehavior, Duration) {
+        let forced = self.lock().0.get(&datacenter).and_then(|cluster| cluster.forced_behavior);
+
         let random = &mut self.lock().1;
         let behavior = random.random_range(0..12);
         let base_millis = random.random_range(2..40);
         let behavior = match behavior {
+            _ if let Some(forced) = forced => forced,
             _ if is_healed => ApiServerBehavior::Healthy,
             0 => ApiServerBehavior::Slow,
             1 => ApiServerBehavior::Unavailable,
@@ -203,8 +277,13 @@ impl Kubernetes {
         body: &Value,
         now: u64,
     ) -> (u16, Value) {
-        if behavior == ApiServerBehavior::Unavailable {
-            return (503, json!({ "kind": "Status", "reason": "ServiceUnavailable" }));
+        match behavior {
+            ApiServerBehavior::Unavailable => {
+                return (503, json!({ "kind": "Status", "reason": "ServiceUnavailable" }));
+            }
+            ApiServerBehavior::Forbidden if path.contains("/pods/") => return (403, json!({ "reason": "Forbidden" })),
+            ApiServerBehavior::Misrouted => return (404, json!({ "reason": "NotFound" })),
+            _ => {}
         }
 
         let mut clusters = self.lock();
@@ -217,9 +296,10 @@ impl Kubernetes {
                 (200, json!({ "items": Vec::from_iter(on_node.map(|(name, pod)| pod.to_object(name))) }))
             }
             name if path.contains("/pods/") => match cluster.pods.get(name) {
-                Some(pod) => (200, pod.to_object(name)),
-                None => (404, json!({ "reason": "NotFound", "details": { "kind": "pods", "name": name } })),
+                Some(pod) if pod.state != PodState::Deleted => (200, pod.to_object(name)),
+                _ => (404, json!({ "reason": "NotFound", "details": { "kind": "pods", "name": name } })),
             },
+            _ if path.contains("/configmaps/") => (200, body.clone()),
             name => cluster.account(name),
         }
     }
@@ -244,6 +324,7 @@ impl Cluster {
             user["extra"] = json!({ "authentication.kubernetes.io/pod-name": [pod], "authentication.kubernetes.io/pod-uid": [pod] });
             if let Some(scheduled) = self.pods.get(pod) {
                 user["extra"]["authentication.kubernetes.io/node-name"] = json!([scheduled.node]);
+                user["extra"]["authentication.kubernetes.io/pod-uid"] = json!([scheduled.uid]);
             }
         }
 
@@ -298,7 +379,11 @@ impl ApiClient for SimulatedApi {
             };
 
             let clusters = &self.shared.kubernetes;
-            let (behavior, latency) = clusters.behavior(self.shared.stage() >= Stage::Proving);
+            let (behavior, latency) = clusters.behavior(self.datacenter, self.shared.stage() >= Stage::Proving);
+            if behavior == ApiServerBehavior::Unresponsive {
+                return std::future::pending().await;
+            }
+
             // The response is computed after the delay, so it reflects changes made in the meantime.
             sleep(latency).await;
             let (status, body) = clusters.respond(self.datacenter, behavior, path, &body, self.shared.clock.micros());

@@ -209,6 +209,7 @@ const fn affects_authorization(command: &Command) -> bool {
             | Command::RevokeLeaves(_)
             | Command::RevokeDatacenter { .. }
             | Command::RecordLogin(_)
+            | Command::RecordPodLogin(..)
             | Command::RevokeIssuer { .. }
             | Command::RevokeRoot { .. }
             | Command::PutToken { .. }

@@ -27,10 +27,18 @@ impl Invariant for PodIsOnProvenNode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{invariants::testing::InvariantFixture, world::kubernetes::ScheduledPod};
+    use crate::{
+        invariants::testing::InvariantFixture,
+        world::kubernetes::{PodState, ScheduledPod},
+    };
 
     fn decide(node: &str, identities: &[&str]) -> InvariantFixture {
-        let pod = Box::new(ScheduledPod { uid: "u".into(), account: "web".into(), node: node.into() });
+        let pod = Box::new(ScheduledPod {
+            uid: "u".into(),
+            account: "web".into(),
+            node: node.into(),
+            state: PodState::Running,
+        });
         let fixture = InvariantFixture::new();
         let identities = identities.iter().map(ToString::to_string).collect();
         let event = ClientEvent::PodDecided { datacenter: 0, agent_node: "n1".into(), pod, identities };

@@ -2,7 +2,7 @@
 //! script takes backups, rotates and revokes roots, and recovers from the loss of a datacenter. The checked guarantees
 //! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies, and
 //! `absences` has the one for runs with absent parties. `switchovers` moves the primary role while servers crash.
-//! `discovery` deploys services that find each other in the catalog.
+//! `discovery` deploys services that find each other in the catalog, and `pod_agents` starts and ends pods.
 
 mod absences;
 mod changes;
@@ -10,6 +10,7 @@ mod checks;
 mod disasters;
 mod discovery;
 mod meshes;
+mod pod_agents;
 mod switchovers;
 
 use std::{
@@ -89,6 +90,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         operator.run_with_switchovers().await
     } else if shared.scenario.has_discovery {
         operator.run_with_discovery().await
+    } else if shared.scenario.has_pod_agents {
+        operator.run_with_pod_agents().await
     } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {

@@ -1,0 +1,101 @@
+//! The containers of a pod with its own agent: a proxy that registers the pod, and a program that uses the agent's key
+//! to request other identities.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use carrack_agent::server_connection::ServerLink;
+use carrack_authority::spiffe::Name;
+use carrack_base::config::agent::SocketSettings;
+use carrack_proto::agent::{Caller, PodCaller, agents_client::AgentsClient};
+use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
+use carrack_startup::Agent;
+use tokio::time::{sleep, timeout};
+
+use super::{POLL_INTERVAL, RESPONSE_TIMEOUT};
+use crate::{
+    invariants::pod_agents::pod_agent_is_restricted,
+    trace::Kind,
+    world::{
+        agent::{AgentHost, SOCKET},
+        injected_pod::{InjectedPod, POD_AUTH_METHOD, POD_COUNT},
+        kubernetes::{PodState, pod_uid},
+        network::SimulatedRelayNetwork,
+        shared::RunContext,
+    },
+};
+
+const MESH_PORT: u16 = 20_000;
+/// No application listens here, so the pod's instances are critical.
+const APPLICATION_ADDRESS: &str = "127.0.0.1:8080";
+const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns the socket settings of `carrack agent --sidecar`.
+pub(crate) fn socket_settings(pod: InjectedPod) -> SocketSettings {
+    let method = Name::parse("auth method", POD_AUTH_METHOD).expect("the auth method name is invalid");
+    let bearer_token_file = Some(pod.token_file());
+
+    SocketSettings { bearer_token_file, is_sidecar: true, ..SocketSettings::new(SOCKET.into(), method) }
+}
+
+/// Runs the containers until the pod stops gracefully. The agent keeps running if the servers reject it.
+pub(crate) async fn run(shared: &RunContext, pod: InjectedPod, agent: &Agent) {
+    let host = pod.agent(shared);
+    let sigterm = async {
+        while pod.state(shared) != Some(PodState::Stopping) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+
+    tokio::select! {
+        biased;
+        () = sigterm => {}
+        () = run_proxy(shared, &host) => {}
+        () = request_other_identities(shared, pod, &agent.api_state().link) => {}
+    }
+
+    agent.stop().await;
+    agent.leave().await;
+}
+
+async fn run_proxy(shared: &RunContext, host: &AgentHost) {
+    loop {
+        let options = ProxyOptions {
+            service: None,
+            namespace: None,
+            inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), APPLICATION_ADDRESS.into())),
+            registration: Some(RegistrationOptions { address: Some(turmoil::lookup(host.host.as_str())), check: None }),
+            upstreams: Vec::new(),
+            socket: SOCKET.into(),
+        };
+        let ports = ProxyPorts {
+            wall_clock: Arc::new(host.clock.clone()),
+            network: Arc::new(SimulatedRelayNetwork),
+            sockets: Arc::new(host.sockets.clone()),
+        };
+
+        let mut proxy = Proxy::new(options, ports);
+        let Err(error) = proxy.start().await else { return pending().await };
+
+        shared.note(&host.host, Kind::Client, format!("the proxy failed to start: {error}"));
+        sleep(LOGIN_INTERVAL).await;
+    }
+}
+
+/// Requests the identities of the root user and of another pod on the same node.
+async fn request_other_identities(shared: &RunContext, pod: InjectedPod, link: &ServerLink) {
+    let root_user = Caller { auth_method: "unix".into(), ..Caller::default() };
+    let neighbor = PodCaller { auth_method: POD_AUTH_METHOD.into(), pod_uid: pod_uid((pod.0 + 1) % POD_COUNT) };
+
+    loop {
+        if let Some(mut client) = link.channel(RESPONSE_TIMEOUT).await.map(AgentsClient::new) {
+            if let Ok(response) = timeout(RESPONSE_TIMEOUT, client.log_in(root_user.clone())).await {
+                pod_agent_is_restricted::check(shared, pod, "LogIn", response.map(drop));
+            }
+            if let Ok(response) = timeout(RESPONSE_TIMEOUT, client.log_in_pod(neighbor.clone())).await {
+                pod_agent_is_restricted::check(shared, pod, "LogInPod", response.map(drop));
+            }
+        }
+
+        sleep(LOGIN_INTERVAL).await;
+    }
+}

@@ -1,0 +1,57 @@
+//! The pods that have their own agent. In a run with pod agents, each agent's host is one such pod.
+
+use std::{path::PathBuf, sync::Arc};
+
+use super::{
+    PRIMARY,
+    agent::AgentHost,
+    host_name,
+    kubernetes::{PodState, pod_uid},
+    shared::RunContext,
+};
+
+/// The number of pods in a run. Each needs a file in `pod-tokens`.
+pub(crate) const POD_COUNT: usize = 3;
+/// The default of `inject.auth_method`.
+pub(crate) const POD_AUTH_METHOD: &str = "kubernetes";
+
+/// A pod with sidecars, identified by the order in which it was scheduled.
+#[derive(Clone, Copy)]
+pub(crate) struct InjectedPod(pub(crate) usize);
+
+impl InjectedPod {
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (0..POD_COUNT).map(Self)
+    }
+
+    pub(crate) fn from_agent(agent: &AgentHost) -> Option<Self> {
+        Self::all().find(|pod| pod.agent_name() == agent.name)
+    }
+
+    /// Returns the name of the pod, which is also that of its service account and its service.
+    pub(crate) fn name(self) -> String {
+        format!("app-{}", self.0)
+    }
+
+    pub(crate) fn agent_name(self) -> String {
+        format!("pod-{}", pod_uid(self.0))
+    }
+
+    pub(crate) fn agent(self, shared: &RunContext) -> Arc<AgentHost> {
+        shared.agents[&host_name(PRIMARY, &self.agent_name())].clone()
+    }
+
+    /// Returns `None` if the run has not scheduled this pod.
+    pub(crate) fn state(self, shared: &RunContext) -> Option<PodState> {
+        shared.kubernetes.pod_state(PRIMARY, &self.name())
+    }
+
+    /// The agent reads its bearer token from a real file. The token is a JWT with a placeholder as its signature.
+    pub(crate) fn token_file(self) -> PathBuf {
+        [env!("CARGO_MANIFEST_DIR"), "pod-tokens", &self.name()].into_iter().collect()
+    }
+
+    pub(crate) fn token(self) -> String {
+        std::fs::read_to_string(self.token_file()).expect("failed to read the pod's token").trim().into()
+    }
+}
