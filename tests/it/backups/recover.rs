@@ -5,6 +5,8 @@ use std::{fs, process::Stdio};
 use carrack_tests::{
     cluster::Cluster,
     command::Carrack,
+    grpc::join_agent,
+    http::runtime,
     server::{Server, Start},
     wait,
 };
@@ -220,6 +222,38 @@ fn a_recovered_secondary_follows_its_primary_again() {
         wait::holds(found[0] == active, || format!("{found:?}"))
     });
     new_leaf(&client(&secondary), "web");
+}
+
+#[test]
+fn a_failed_join_does_not_delay_the_replacement_of_a_lost_root() {
+    let operator = Operator::new();
+    let directory = TempDir::new().expect("failed to create a temporary directory");
+    let mut primary = operator.form(1);
+    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+
+    // The recovered primary learns of the newer root, but lacks its key. The stopped agent prolongs its replacement.
+    agent(&primary, "stopped", &directory).kill();
+    let backup = operator.save(&primary, "old.snap");
+    let old_root = roots(&primary).remove(0);
+    primary.carrack(&["agent", "remove", "stopped"]).expect_output();
+    primary.carrack(&["ca", "rotate", "--watch"]).expect_output();
+    wait::until("the secondary's new root", || wait::holds(roots(&secondary)[0] != old_root, String::new));
+
+    recover(&mut primary, &operator, &backup, "new");
+    point_to(&mut secondary, &primary);
+    wait_for_problems(&primary, |problems| problems.contains("whose key is lost"));
+
+    let response = put(&primary, "/v1/carrack/agent-token", &json!({ "NodeName": "late" }));
+    let token = text(&response, "Token").parse().expect("failed to parse the agent token");
+    let address = primary.any().grpc.to_string();
+    let join = || runtime().block_on(join_agent(&address, &token)).map(drop).map_err(|error| error.to_string());
+    assert!(join().is_err_and(|error| error.contains("whose key is lost")));
+
+    let agents = run_json(&primary, &["agent", "list"]);
+    assert_eq!(agents.as_array().map(Vec::len), Some(1), "{agents}");
+
+    primary.carrack(&["agent", "remove", "stopped"]).expect_output();
+    wait::until("the agent to join", join);
 }
 
 #[test]

@@ -40,7 +40,7 @@ use carrack_server::{
     agent_feed::shared_messages::bundle,
     audit::trail::{AuditAction, RequestTrail},
     context::ServerContext,
-    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, missing_issuer_reason},
     reconciler::PROPOSE_TIMEOUT,
     service::{
         ServiceError,
@@ -105,6 +105,19 @@ impl AgentsService {
                 Err(rejection_status(&Rejection::AgentTokenRefused { reason: "it is unknown or has expired".into() }))
             }
         }
+    }
+
+    /// Refuses a join that cannot get its certificate until a lost root is replaced. The replacing rotation would
+    /// otherwise wait for the admitted agent, which cannot connect without that certificate.
+    fn check_not_awaiting_new_root(&self) -> Result<(), Status> {
+        let state = &self.context.replica.state().state;
+        let is_key_lost = state.roots().mesh().active().is_some_and(|root| root.material.is_key_lost());
+
+        if is_key_lost && self.context.issuance_service.issuer().is_none() {
+            let reason = missing_issuer_reason(state, self.context.identity.node);
+            return Err(Status::unavailable(format!("this server has {reason}")));
+        }
+        Ok(())
     }
 
     async fn admit(&self, command: Command, trail: &RequestTrail) -> Result<(), Status> {
@@ -289,6 +302,7 @@ impl AgentsService {
         let connected = former.and_then(|former| connected_address(&former, &self.context));
 
         trail.set_actor(Actor::Agent(node.clone()));
+        self.check_not_awaiting_new_root()?;
         self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }, trail).await?;
         log::info!(%node, "an agent joined");
         let is_pod_agent = self.context.replica.state().state.cluster().proven_pod(&public_key).is_some();
