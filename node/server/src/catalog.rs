@@ -131,7 +131,12 @@ fn compare_with(context: &ServerContext, state: &State, agent: &Agent, report: &
     let node = &agent.node;
     let check = StateCheck { state, node, now: context.now(), token_staleness_max: context.token_staleness_max };
     let bytes_max = context.instance_reports.queue.turn_bytes();
-    let Diff { changes, refused, is_incomplete } = Diff::new(state.catalog().on_node(node), report, &check, bytes_max);
+
+    let mut diff = Diff::new(state.catalog().on_node(node), report, &check, bytes_max);
+    if state.cluster().pod_of_agent(node).is_some() {
+        diff.apply_pod_limit(state.catalog().on_node(node).map(|stored| stored.instance.definition.key()).collect());
+    }
+    let Diff { changes, refused, is_incomplete } = diff;
 
     let has_moved = state.catalog().node(node).is_some_and(|stored| stored.address != report.address);
     let update = (has_moved || !changes.is_empty()).then(|| NodeUpdate {

@@ -1,12 +1,15 @@
 //! Computes the changes that turn a node's stored instances into the reported ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::catalog::{
     Check, CheckKind, CheckStatus, Instance, InstanceChange, InstanceKey, StoredInstance,
 };
 
-use super::{InstanceRefusal, InstanceReport, ReportedInstance, registration_check::RegistrationCheck};
+use super::{
+    InstanceRefusal, InstanceReport, ReportedInstance,
+    registration_check::{POD_INSTANCES_MAX, RegistrationCheck},
+};
 
 /// The changes of one turn.
 #[derive(Debug, Default)]
@@ -56,6 +59,28 @@ impl Diff {
 
         diff.fill([removals, updates, additions], bytes_max);
         diff
+    }
+
+    /// Refuses the additions beyond a pod agent's limit. The other changes are still stored.
+    pub(super) fn apply_pod_limit(&mut self, mut stored: BTreeSet<InstanceKey>) {
+        for change in &self.changes {
+            if let InstanceChange::Remove(key) = change {
+                stored.remove(key);
+            }
+        }
+
+        self.changes.retain(|change| {
+            let InstanceChange::Put(instance) = change else { return true };
+            let key = instance.definition.key();
+
+            let fits = stored.len() < POD_INSTANCES_MAX || stored.contains(&key);
+            if fits {
+                stored.insert(key);
+            } else {
+                self.refused.push((key, InstanceRefusal::PodLimit));
+            }
+            fits
+        });
     }
 
     /// Leaves the instances that exceed a limit to the next report, because a removal may make room for them.

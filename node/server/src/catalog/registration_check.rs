@@ -17,6 +17,9 @@ use crate::issuance::service::TOKEN_IS_STALE;
 const DEREGISTRATION_ADVICE: &str =
     "to deregister the instance, stop its proxy, or send PUT /v1/agent/service/deregister/ID?ns=NAMESPACE to its agent";
 
+/// Maximum number of a pod agent's instances. They fit into one page of a report.
+pub(super) const POD_INSTANCES_MAX: usize = 8;
+
 /// The reason why one instance of a report is not stored.
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceRefusal {
@@ -36,6 +39,8 @@ pub enum InstanceRefusal {
          ID, and use another one"
     )]
     ReplacementNotPermitted(Name),
+    #[error("a pod agent may register at most {POD_INSTANCES_MAX} instances, and a proxy needs two; stop one")]
+    PodLimit,
     #[error("{0}; {DEREGISTRATION_ADVICE}")]
     Invalid(#[from] InvalidInstance),
     #[error("{0}; {DEREGISTRATION_ADVICE}")]

@@ -32,7 +32,7 @@ use uuid::Uuid;
 
 use super::{
     AgentsService, authenticate_agent,
-    pod_restrictions::{check_instances, pod_of, require_single_page},
+    pod_restrictions::{pod_of, require_single_page},
     stream::wait_for_stop,
 };
 use crate::grpc::REQUEST_TIMEOUT;
@@ -92,10 +92,7 @@ impl AgentsService {
         }
 
         let pages = pages.map(|page| page.and_then(require_single_page));
-        let (report, permit) = self.report_reader.read(agent.public_key, pages).await?;
-
-        check_instances(&self.context.replica.state().state, &agent.node, &report)?;
-        Ok((report, permit))
+        self.report_reader.read(agent.public_key, pages).await
     }
 }
 

@@ -13,7 +13,7 @@ use carrack_authority::{
 use carrack_proto::agent::InstancePage;
 use carrack_server::{
     agent_feed::pod_quota::{PodLimits, PodQuota},
-    catalog::InstanceReport,
+    catalog::InstanceRefusal,
     context::ServerContext,
 };
 use tonic::Status;
@@ -41,8 +41,6 @@ const RENEWALS: PodLimits =
 
 /// Maximum number of a pod agent's own unexpired certificates. It needs two, and one per rotation or new login.
 const OWN_CERTIFICATES_MAX: u64 = 128;
-/// Maximum number of a pod agent's instances. They fit into one page of a report.
-const INSTANCES_MAX: usize = 8;
 const CRL_SUBSCRIBERS_MAX: usize = 8;
 
 pub(super) struct PodQuotas {
@@ -101,19 +99,10 @@ pub(super) fn check_crl_subscriber(state: &State, agent: &Name, id: &SubscriberI
 
 /// Refuses a report with several pages, which would occupy one of the few permits that all agents share.
 pub(super) fn require_single_page(page: InstancePage) -> Result<InstancePage, Status> {
-    if page.is_last { Ok(page) } else { Err(too_many_instances()) }
-}
-
-pub(super) fn check_instances(state: &State, agent: &Name, report: &InstanceReport) -> Result<(), Status> {
-    let stored = state.catalog().on_node(agent).map(|stored| stored.instance.definition.key());
-    let kept = stored.filter(|key| report.keeps_unlisted && !report.removed.contains(key));
-    let resulting: BTreeSet<_> = kept.chain(report.instances.keys().cloned()).collect();
-
-    if resulting.len() > INSTANCES_MAX { Err(too_many_instances()) } else { Ok(()) }
-}
-
-fn too_many_instances() -> Status {
-    Status::invalid_argument(format!("a pod agent may register at most {INSTANCES_MAX} instances; deregister some"))
+    if page.is_last {
+        return Ok(page);
+    }
+    Err(Status::invalid_argument(InstanceRefusal::PodLimit.to_string()))
 }
 
 /// Keeps only the traffic to services whose certificates the agent holds. Operators derive intentions from the traffic.

@@ -82,6 +82,25 @@ fn only_a_new_definition_needs_a_token_and_is_refused_alone() {
 }
 
 #[test]
+fn a_pod_at_its_limit_still_updates_and_replaces_its_instances() {
+    let stored: Vec<_> = (0..POD_INSTANCES_MAX).map(|number| instance(&number.to_string(), Passing)).collect();
+    let limited_diff = |kept: &[Instance]| {
+        let changed = [instance("0", Critical), instance("permitted", Passing)];
+        let mut diff = diff(stored.clone(), &report(kept.iter().cloned().chain(changed)), usize::MAX);
+        diff.apply_pod_limit(stored.iter().map(|instance| instance.definition.key()).collect());
+        diff
+    };
+
+    let addition = limited_diff(&stored[1..]);
+    assert_eq!(addition.changes, [InstanceChange::SetStatuses(key("0"), vec![Critical])]);
+    assert!(matches!(addition.refused[..], [(_, InstanceRefusal::PodLimit)]));
+
+    let replacement = limited_diff(&stored[2..]);
+    assert_eq!(replacement.changes.len(), 3);
+    assert!(replacement.refused.is_empty());
+}
+
+#[test]
 fn restarted_agent_removes_only_the_instances_that_it_names() {
     let report = InstanceReport { keeps_unlisted: true, removed: [key("b"), key("c")].into(), ..report([]) };
 
