@@ -125,7 +125,7 @@ pub(super) fn no_grant_error(
         failure.map(|reason| format!("; one binding rule could not be applied because {reason}")).unwrap_or_default();
 
     let text = format!(
-        "no binding rule of the auth method `{}` grants anything to {subject}{failure}: run `{command}` to see why{note}",
+        "no binding rule of the auth method `{}` grants anything to {subject}: run `{command}` to see why{failure}{note}",
         method.name
     );
     ServiceError::NoBindingRule(text)
