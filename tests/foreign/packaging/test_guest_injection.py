@@ -14,7 +14,8 @@ from sandbox import CARRACK, PACKAGING, run, wait_for
 GUIDE = "guides/injection.md"
 # The guide's YAML blocks, in order.
 MANIFESTS = ["web.yaml", "api.yaml", "policy.yaml", "job.yaml"]
-VALUES = {"server": {"antiAffinity": "preferred", "extraArgs": EMULATED_RAFT_FLAGS}}
+# Each further server would add three slow pod starts.
+VALUES = {"server": {"replicas": 1, "extraArgs": EMULATED_RAFT_FLAGS}}
 INJECT = {"consul.hashicorp.com/connect-inject": "true"}
 # The number of consecutive requests that shows a steady state.
 STEADY_REQUESTS = 10
@@ -224,10 +225,10 @@ def rotate_the_server_ca():
         wait("the new server CA to be published", lambda: published_bundles().isdisjoint(old_bundles))
 
 
-def delete_the_server_pods():
+def delete_the_server_pod():
     with no_lost_requests():
-        # The cordon prolongs the outage: the new server pods are admitted, but not scheduled.
-        cluster.shell("kubectl cordon guest; kubectl delete pod --namespace carrack carrack-server-{0,1,2}")
+        # The cordon prolongs the outage: the new server pod is admitted, but not scheduled.
+        cluster.shell("kubectl cordon guest; kubectl delete pod --namespace carrack --selector app.kubernetes.io/component=server")
         assert "failed calling webhook" in (refusal(INJECT) or "")
         assert refusal({}) is None
         wait_for_responses("web-")
@@ -280,7 +281,7 @@ STEPS = [
     force_delete_a_pod,
     rotate_the_root,
     rotate_the_server_ca,
-    delete_the_server_pods,
+    delete_the_server_pod,
     complete_two_jobs,
     check_the_health,
     measure_the_memory,
