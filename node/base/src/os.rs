@@ -11,6 +11,7 @@ mod linux {
     use std::{fs, path::PathBuf};
 
     use rustix::{
+        fs::{Access, access},
         io::Errno,
         param::clock_ticks_per_second,
         process::{DumpableBehavior, Rlimit, set_dumpable_behavior},
@@ -34,7 +35,7 @@ mod linux {
     pub(crate) fn deny_debuggers() -> Result<(), Errno> {
         // Before Linux 6.4, rustix reads the tick rate from `/proc/self/auxv` on first use, and panics if it cannot.
         // That file belongs to root once the process is not dumpable, so make rustix cache it now.
-        if fs::File::open("/proc/self/auxv").is_ok() {
+        if access("/proc/self/auxv", Access::READ_OK).is_ok() {
             std::hint::black_box(clock_ticks_per_second());
         }
 

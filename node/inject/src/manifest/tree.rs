@@ -29,7 +29,7 @@ impl Node {
     }
 
     /// Returns the value at a path of mapping keys and sequence indexes.
-    pub(super) fn get_mut(&mut self, path: &[impl AsRef<str>]) -> Option<&mut Self> {
+    pub(super) fn find_mut(&mut self, path: &[impl AsRef<str>]) -> Option<&mut Self> {
         path.iter().map(AsRef::as_ref).try_fold(self, |node, name| match node {
             Self::Scalar(_) => None,
             Self::Sequence(items) => items.get_mut(name.parse::<usize>().ok()?),
@@ -43,7 +43,7 @@ impl Node {
         let mut path: Vec<_> = pointer.split('/').skip(1).map(unescape).collect();
         let name = path.pop()?;
 
-        match self.get_mut(&path)? {
+        match self.find_mut(&path)? {
             Self::Scalar(_) => return None,
             Self::Sequence(items) if name == "-" => items.push(value),
             Self::Sequence(items) => {

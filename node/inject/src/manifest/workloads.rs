@@ -77,7 +77,7 @@ impl<'a> WorkloadPatcher<'a> {
         let object_type = ObjectType::from_object(object, default_type);
 
         if let Some(item_kind) = object_type.kind.strip_suffix("List")
-            && let Some(Node::Sequence(items)) = object.get_mut(&["items"])
+            && let Some(Node::Sequence(items)) = object.find_mut(&["items"])
         {
             let item_type = ObjectType { api_version: object_type.api_version, kind: item_kind.into() };
             return items.iter_mut().try_for_each(|item| self.patch_object(item, &item_type));
@@ -92,7 +92,7 @@ impl<'a> WorkloadPatcher<'a> {
         };
 
         self.check_annotation_location(object, path, &label);
-        object.get_mut(path).map_or(Ok(()), |pod| self.add_sidecars(pod, &label))
+        object.find_mut(path).map_or(Ok(()), |pod| self.add_sidecars(pod, &label))
     }
 
     fn check_unsupported_kind(&mut self, object: &Node, label: &str) {
