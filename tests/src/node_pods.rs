@@ -32,9 +32,11 @@ impl PodCluster {
             pods.kubectl(&format!("create serviceaccount {account}"))?;
         }
 
+        // `carrack status` reports a reviewer token that expires soon.
+        let reviewer_token = pods.kubectl("create token reviewer --duration=8760h")?;
         let method = json!({ "Name": METHOD, "Type": "kubernetes", "Config": {
             "Host": pods.server.address.to_string(), "CACert": fs::read_to_string(pods.server.ca())?,
-            "ServiceAccountJWT": pods.kubectl("create token reviewer")?, "NodeAgentAccounts": ["shop/agent"],
+            "ServiceAccountJWT": reviewer_token, "NodeAgentAccounts": ["shop/agent"],
         }});
         let client = cluster.any().client().with_token(&cluster.token);
         wait::until("the auth method to be accepted", || {
