@@ -34,7 +34,7 @@ pub enum KeyStatus {
     Accepted,
 }
 
-/// Presents the agent's key to all servers at once.
+/// Presents the agent's key to all servers concurrently.
 pub async fn probe_key(
     contacts: &ServerContacts,
     identity: &Arc<ServerIdentity>,

@@ -22,7 +22,7 @@ impl Scenario {
         self.has_pod_agents = true;
         self.configure_for_catalog(vec![PRIMARY; POD_COUNT]);
 
-        // Only the script kills agents, because the end of that fault would restart a pod that has ended.
+        // Only the script kills agents, because the end of that fault would restart a pod that has terminated.
         self.chaos = RANDOM_PHASE;
         self.plan = plan_for_script(&self, Seed(self.seed));
         self.plan.retain(|planned| !matches!(planned.fault, Fault::Agent(_, AgentFault::Kill)));

@@ -1,4 +1,4 @@
-//! Invariant: a pod that has ended leaves no agent, token or instance, and delays no rotation.
+//! Invariant: a pod that has terminated leaves no agent, token or instance, and delays no rotation.
 
 use std::time::Duration;
 
