@@ -18,6 +18,7 @@ pub mod readers;
 use crate::{
     command::Command,
     id::FeatureLevel,
+    login::OIDC,
     outcome::{Outcome, Rejection, WatchKey},
     state::StateRecord,
 };
@@ -211,6 +212,8 @@ pub const ACME_EXTENSIONS: FeatureLevel = FIFTH;
 pub const CATALOG: FeatureLevel = FIFTH;
 /// An agent can be restricted to one Kubernetes pod, and is removed with its tokens when that pod terminates.
 pub const POD_AGENTS: FeatureLevel = FIFTH;
+/// An auth method can have the type `oidc`. An older server would treat it as `jwt`.
+pub const OIDC_SIGN_IN: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -294,7 +297,7 @@ impl Command {
     }
 
     /// Returns the feature level that introduced this command variant.
-    const fn since(&self) -> FeatureLevel {
+    fn since(&self) -> FeatureLevel {
         match self {
             Self::Bootstrap(_)
             | Self::RaiseFeatureLevel { .. }
@@ -356,6 +359,7 @@ impl Command {
             Self::CreateJoinTokenBy { .. } => JOIN_TOKEN_CREATORS,
             Self::PutRole { .. } | Self::DeleteRole { .. } => ROLES,
             Self::DescribeCaConfig { .. } => WRITTEN_CONFIG,
+            Self::PutAuthMethod { method, .. } if method.kind == OIDC => OIDC_SIGN_IN,
             Self::PutAuthMethod { .. }
             | Self::DeleteAuthMethod { .. }
             | Self::PutBindingRule { .. }
@@ -421,7 +425,7 @@ impl StateRecord {
     }
 
     /// Returns the feature level that introduced this record variant.
-    const fn since(&self) -> FeatureLevel {
+    fn since(&self) -> FeatureLevel {
         match self {
             Self::Issuance(record) if record.is_released() => RELEASED_LEAVES,
             Self::Head(_)
@@ -467,6 +471,7 @@ impl StateRecord {
             Self::Role(_) => ROLES,
             Self::WrittenCaConfig(_) => WRITTEN_CONFIG,
             Self::SourceOrder(..) => SOURCE_ORDER,
+            Self::AuthMethod(method) if method.kind == OIDC => OIDC_SIGN_IN,
             Self::AuthMethod(_) | Self::BindingRule(_) => LOGINS,
             Self::NamesOfIssuance(..) | Self::ServiceNames(_) => SERVICE_NAMES,
             Self::ExternalProvider(_) | Self::RequestedRoot(_) => EXTERNAL_ROOTS,

@@ -18,6 +18,8 @@ use crate::{
 
 /// The type of auth methods that verify a login with the Kubernetes API.
 pub const KUBERNETES: &str = "kubernetes";
+/// The type of auth methods through which people sign in at an OpenID provider.
+pub const OIDC: &str = "oidc";
 /// The type of auth methods that use Unix peer credentials. It is also the name of the built-in method of this type.
 pub const UNIX: &str = "unix";
 /// Maximum number of auth methods in a datacenter.
