@@ -17,12 +17,15 @@ use carrack_base::{
 };
 use serde_json::Value;
 
-pub(crate) use self::settings::static_keys;
 use self::{
     key_cache::{JwksCache, KeyEndpoint, VerifyError},
     mappings::ClaimMappings,
 };
 pub use self::{mappings::MappingError, settings::StaticKeyError};
+pub(crate) use self::{
+    mappings::find_claim,
+    settings::{LIST_MAX, invalid, static_keys, strings},
+};
 
 /// The `Config` of a `jwt` auth method is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -122,7 +125,7 @@ impl JwtMethod {
     }
 
     /// Checks the token's header. This runs first, so that an unacceptable token never causes a key fetch.
-    fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, TokenError> {
+    pub(crate) fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, TokenError> {
         token.check(&self.algorithms)
     }
 
@@ -144,7 +147,7 @@ impl JwtMethod {
         }
         self.check_audiences(&claims.audiences)?;
 
-        Ok(self.mappings.apply(&Value::Object(claims.all))?)
+        Ok(self.map_claims(&Value::Object(claims.all))?)
     }
 
     /// Returns whether the audience check is skipped. As in Consul, this applies only to an OIDC discovery method
@@ -166,7 +169,12 @@ impl JwtMethod {
         self.mappings.claims()
     }
 
-    fn check_audiences(&self, audiences: &[String]) -> Result<(), ClaimsError> {
+    /// Returns the fields that binding rules see.
+    pub(crate) fn map_claims(&self, claims: &Value) -> Result<Value, MappingError> {
+        self.mappings.apply(claims)
+    }
+
+    pub(crate) fn check_audiences(&self, audiences: &[String]) -> Result<(), ClaimsError> {
         if self.audiences.is_empty() {
             if audiences.is_empty() || self.accepts_any_audience() {
                 return Ok(());
@@ -183,7 +191,7 @@ impl JwtMethod {
 
     /// Checks the token's validity period. At least one time claim is required. If the start or end is missing, it is
     /// derived from the configured leeway.
-    fn check_times(&self, claims: &VerifiedClaims, now: Timestamp) -> Result<(), ClaimsError> {
+    pub(crate) fn check_times(&self, claims: &VerifiedClaims, now: Timestamp) -> Result<(), ClaimsError> {
         let Some(latest) = claims.issued_at.max(claims.not_before).max(claims.expires_at) else {
             return Err(ClaimsError::NoTimes);
         };

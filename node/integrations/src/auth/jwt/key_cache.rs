@@ -19,6 +19,11 @@ use tokio::{sync::watch, time::Instant};
 pub(crate) use self::fetch::KeyEndpoint;
 use self::fetch::ProviderKeys;
 use super::{KeySource, static_keys};
+use crate::auth::{
+    endpoint::RemoteEndpoint,
+    oidc::discovery::ProviderMetadata,
+    provider_client::{HttpsProviders, ProviderClientFactory},
+};
 
 /// The age at which a login triggers a background refresh of cached keys, so that a key that the provider has withdrawn
 /// stops working.
@@ -76,14 +81,21 @@ impl FetchState {
         !self.is_fetching && self.finished_at.is_none_or(|finished_at| finished_at.elapsed() >= pause)
     }
 
+    fn unavailable(&self, endpoint: &KeyEndpoint) -> VerifyError {
+        let error = self.error.as_deref().unwrap_or("no request for the JWKS has completed yet");
+        VerifyError::Unavailable(format!("{PLATFORM_KEYS}{endpoint} cannot be fetched: {error}"))
+    }
+
+    fn metadata(&self) -> Option<Arc<ProviderMetadata>> {
+        self.keys_newer_than(KEY_AGE_MAX)?.metadata.clone()
+    }
+
     fn verify<'a>(&self, endpoint: &KeyEndpoint, token: &SignedToken<'a>) -> Result<VerifiedToken<'a>, VerifyError> {
-        let Some(provider) = self.keys_newer_than(KEY_AGE_MAX) else {
-            let error = self.error.as_deref().unwrap_or("no request for the JWKS has completed yet");
-            return Err(VerifyError::Unavailable(format!("{PLATFORM_KEYS}{endpoint} cannot be fetched: {error}")));
-        };
+        let provider = self.keys_newer_than(KEY_AGE_MAX).ok_or_else(|| self.unavailable(endpoint))?;
+        let discovered_issuer = provider.metadata.as_ref().map(|metadata| metadata.issuer.clone());
 
         match (provider.keys.verify(token), &self.error) {
-            (Ok(payload), _) => Ok(VerifiedToken { payload, discovered_issuer: provider.issuer.clone() }),
+            (Ok(payload), _) => Ok(VerifiedToken { payload, discovered_issuer }),
             (Err(reason), None) => Err(VerifyError::Refused(reason.to_string())),
             (Err(reason), Some(error)) => Err(VerifyError::Refused(format!(
                 "{reason}; the cached keys may be outdated, because refreshing them from {endpoint} failed: {error}"
@@ -98,12 +110,37 @@ struct CacheEntry {
 }
 
 /// A cache of the key sets of all auth methods with `JWKSURL` or `OIDCDiscoveryURL`.
-#[derive(Default)]
 pub struct JwksCache {
+    factory: Arc<dyn ProviderClientFactory>,
     entries: Mutex<BTreeMap<KeyEndpoint, CacheEntry>>,
 }
 
+impl Default for JwksCache {
+    fn default() -> Self {
+        Self::new(Arc::new(HttpsProviders))
+    }
+}
+
 impl JwksCache {
+    pub fn new(factory: Arc<dyn ProviderClientFactory>) -> Self {
+        Self { factory, entries: Mutex::default() }
+    }
+
+    /// Returns a provider's discovery document, which is refreshed and discarded together with its keys.
+    pub(crate) async fn discover(&self, provider: &RemoteEndpoint) -> Result<Arc<ProviderMetadata>, VerifyError> {
+        let endpoint = KeyEndpoint::Discovery(provider.clone());
+        let state = self.state_of(&endpoint);
+        let is_stale = state.borrow().keys_newer_than(REFRESH_AFTER).is_none();
+        if is_stale {
+            start_fetch(&endpoint, &state, self.factory.clone());
+        }
+
+        let mut updates = state.subscribe();
+        let latest = updates.wait_for(|state| !state.is_fetching || state.metadata().is_some()).await;
+        let latest = latest.expect("`state` keeps the channel open");
+        latest.metadata().ok_or_else(|| latest.unavailable(&endpoint))
+    }
+
     /// Verifies the signature. A login waits for a fetch only if no cached key verifies its token.
     pub(crate) async fn verify<'a>(
         &self,
@@ -125,7 +162,7 @@ impl JwksCache {
 
         // A bad signature also triggers a fetch: a provider may replace a key and keep its ID, or use no IDs.
         if result.is_err() || cached.keys_newer_than(REFRESH_AFTER).is_none() {
-            start_fetch(endpoint, &state);
+            start_fetch(endpoint, &state, self.factory.clone());
         }
         if result.is_ok() {
             return result;
@@ -157,7 +194,7 @@ impl JwksCache {
 }
 
 /// Starts a background fetch of the endpoint's keys, unless one is in progress or finished recently.
-fn start_fetch(endpoint: &KeyEndpoint, state: &watch::Sender<FetchState>) {
+fn start_fetch(endpoint: &KeyEndpoint, state: &watch::Sender<FetchState>, factory: Arc<dyn ProviderClientFactory>) {
     let is_started = state.send_if_modified(|state| {
         let may_fetch = state.may_fetch();
         state.is_fetching |= may_fetch;
@@ -171,7 +208,7 @@ fn start_fetch(endpoint: &KeyEndpoint, state: &watch::Sender<FetchState>) {
     let state = state.clone();
     tokio::spawn(async move {
         // The inner task turns a panic into an error, which would otherwise leave `is_fetching` set forever.
-        let result = match tokio::spawn(endpoint.clone().fetch()).await {
+        let result = match tokio::spawn(endpoint.clone().fetch(factory)).await {
             Ok(fetched) => fetched.map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };

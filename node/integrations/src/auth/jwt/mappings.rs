@@ -50,7 +50,7 @@ impl ClaimMappings {
     pub(crate) fn apply(&self, claims: &Value) -> Result<Value, MappingError> {
         let mut values = Map::new();
         for (claim, name) in &self.values {
-            let Some(value) = find(claims, claim) else {
+            let Some(value) = find_claim(claims, claim) else {
                 // If several claims map to the same field name, the last mapping wins.
                 values.remove(name);
                 continue;
@@ -66,7 +66,7 @@ impl ClaimMappings {
 
         let mut lists = Map::new();
         for (claim, name) in &self.lists {
-            let elements = match find(claims, claim) {
+            let elements = match find_claim(claims, claim) {
                 None => &[],
                 Some(Value::Array(elements)) => elements.as_slice(),
                 Some(single) => std::slice::from_ref(single),
@@ -84,7 +84,8 @@ impl ClaimMappings {
     }
 }
 
-fn find<'a>(claims: &'a Value, claim: &str) -> Option<&'a Value> {
+/// Looks up a claim by its name or JSON pointer. A null claim counts as absent.
+pub(crate) fn find_claim<'a>(claims: &'a Value, claim: &str) -> Option<&'a Value> {
     let value = if claim.starts_with('/') { claims.pointer(claim) } else { claims.get(claim) };
     value.filter(|value| !value.is_null())
 }

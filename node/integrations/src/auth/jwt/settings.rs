@@ -137,7 +137,7 @@ fn key_source(
 }
 
 /// Reads a list of strings. As in Consul, a single string is a list with one element, and is not split at commas.
-fn strings(value: Value, name: &'static str) -> Result<Vec<String>, ConfigError> {
+pub(crate) fn strings(value: Value, name: &'static str) -> Result<Vec<String>, ConfigError> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) if text.is_empty() => Ok(Vec::new()),

@@ -1,6 +1,6 @@
 //! Downloads a key set, directly or through OpenID Connect discovery.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc};
 
 use carrack_base::{
     jwt::{
@@ -12,10 +12,12 @@ use carrack_base::{
 use reqwest::Url;
 use serde_json::Value;
 
-use crate::auth::endpoint::{EndpointError, RemoteEndpoint, RequestError, read_body};
+use crate::auth::{
+    endpoint::{EndpointError, RemoteEndpoint, RequestError},
+    oidc::discovery::ProviderMetadata,
+    provider_client::{ProviderClient, ProviderClientFactory, ProviderRequest, Redirects},
+};
 
-/// The timeout of one request, including its redirects.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a response. It fits the largest key set with a certificate in each key.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
@@ -73,8 +75,8 @@ pub(crate) enum KeyEndpoint {
 
 pub(super) struct ProviderKeys {
     pub(super) keys: KeySet,
-    /// The `issuer` of the discovery document, exactly as written there.
-    pub(super) issuer: Option<String>,
+    /// The discovery document through which the keys were found.
+    pub(super) metadata: Option<Arc<ProviderMetadata>>,
 }
 
 impl KeyEndpoint {
@@ -83,18 +85,18 @@ impl KeyEndpoint {
         remote
     }
 
-    pub(super) async fn fetch(self) -> Result<ProviderKeys, FetchError> {
-        let client = self.remote().redirecting_client(REQUEST_TIMEOUT)?;
-        let (url, issuer) = match &self {
+    pub(super) async fn fetch(self, factory: Arc<dyn ProviderClientFactory>) -> Result<ProviderKeys, FetchError> {
+        let client = factory.client(self.remote(), Redirects::Follow)?;
+        let (url, metadata) = match &self {
             Self::Jwks(remote) => (remote.url.clone(), None),
             Self::Discovery(remote) => {
-                let discovered = discover(&client, &remote.url).await;
-                let (url, issuer) = discovered.map_err(|error| FetchError::Discovery { error })?;
-                (url, Some(issuer))
+                let discovered = discover(&*client, &remote.url).await;
+                let (url, metadata) = discovered.map_err(|error| FetchError::Discovery { error })?;
+                (url, Some(Arc::new(metadata)))
             }
         };
 
-        let text = get(&client, &url).await.map_err(|error| match self {
+        let text = get(&*client, &url).await.map_err(|error| match self {
             Self::Jwks(_) => FetchError::Download(error),
             Self::Discovery(_) => FetchError::DiscoveredDownload(error),
         })?;
@@ -105,7 +107,7 @@ impl KeyEndpoint {
             log::warn!(url = %self, warning, "the key set of an auth method has unusable keys");
         }
 
-        Ok(ProviderKeys { keys, issuer })
+        Ok(ProviderKeys { keys, metadata })
     }
 }
 
@@ -119,8 +121,8 @@ impl fmt::Display for KeyEndpoint {
     }
 }
 
-/// Fetches the OpenID discovery document, and returns its `jwks_uri` and `issuer`.
-async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String), DiscoveryError> {
+/// Fetches the OpenID discovery document, and returns its `jwks_uri` and its other metadata.
+async fn discover(client: &dyn ProviderClient, url: &str) -> Result<(String, ProviderMetadata), DiscoveryError> {
     let url = url.trim_end_matches('/');
     let text = get(client, &format!("{url}/.well-known/openid-configuration")).await?;
     let document = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
@@ -135,14 +137,15 @@ async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String
     RemoteEndpoint { url: jwks_uri.into(), ca: None }
         .check()
         .map_err(|error| DiscoveryError::InvalidJwksUri { error })?;
-    Ok((jwks_uri.into(), issuer.into()))
+    Ok((jwks_uri.into(), ProviderMetadata::new(issuer, &document)))
 }
 
-async fn get(client: &reqwest::Client, url: &str) -> Result<String, DownloadError> {
-    let response = client.get(url).send().await.map_err(RequestError::from)?;
-    if !response.status().is_success() {
-        return Err(DownloadError::Status { status: response.status().as_u16() });
+async fn get(client: &dyn ProviderClient, url: &str) -> Result<String, DownloadError> {
+    let request = ProviderRequest { url, form: None, authorization: None, response_bytes_max: RESPONSE_BYTES_MAX };
+    let response = client.send(request).await?;
+    if !response.is_success() {
+        return Err(DownloadError::Status { status: response.status });
     }
 
-    String::from_utf8(read_body(response, RESPONSE_BYTES_MAX).await?).map_err(|_| DownloadError::NotUtf8)
+    String::from_utf8(response.body).map_err(|_| DownloadError::NotUtf8)
 }

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::{super::tests::Issuer, *};
-use crate::auth::endpoint::RemoteEndpoint;
 
 #[derive(Clone)]
 enum Reply {

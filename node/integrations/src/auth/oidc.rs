@@ -1,0 +1,67 @@
+//! Auth methods of type `oidc`, with which people sign in at an OpenID provider.
+//!
+//! [`Oidc`] implements the authorization code flow with PKCE, and the device flow (RFC 8628). It stores nothing about a
+//! sign-in in progress: the caller keeps the [`CodeFlow`] or the device code, so any server can finish the sign-in. The
+//! provider's tokens never leave this module.
+
+mod claims;
+mod code_flow;
+mod connection;
+mod device_flow;
+pub(crate) mod discovery;
+mod error;
+pub mod parsing;
+mod redirect_uri;
+mod responses;
+mod secret;
+mod settings;
+
+use std::sync::Arc;
+
+use carrack_authority::spiffe::Name;
+use carrack_base::keys::server_keys::ServerKeys;
+use carrack_ports::Entropy;
+
+use self::connection::MethodClients;
+pub use self::{
+    claims::Person,
+    code_flow::{AuthorizationResponse, CodeFlow},
+    device_flow::{DeviceAuthorization, DevicePoll, SLOW_DOWN_STEP},
+    error::{Endpoint, OidcError, ProviderError, Refusal, RequestFault},
+    responses::{ErrorCode, ErrorResponse},
+    secret::SecretError,
+    settings::{CLIENT_SECRET, Settings, SettingsDraft},
+};
+use super::{jwt::key_cache::JwksCache, provider_client::ProviderClientFactory};
+
+/// A client for the providers of all `oidc` auth methods.
+pub struct Oidc {
+    keys: Arc<ServerKeys>,
+    entropy: Arc<dyn Entropy>,
+    /// The providers' discovery documents and keys.
+    cache: JwksCache,
+    clients: MethodClients,
+}
+
+impl Oidc {
+    pub fn new(keys: Arc<ServerKeys>, entropy: Arc<dyn Entropy>, factory: Arc<dyn ProviderClientFactory>) -> Self {
+        Self { keys, entropy, cache: JwksCache::new(factory.clone()), clients: MethodClients::new(factory) }
+    }
+
+    /// Checks that the provider publishes keys, and the endpoints that the settings need.
+    pub async fn check_provider(&self, method: &Name, settings: &Settings) -> Result<(), OidcError> {
+        let connection = self.connect(method, settings).await?;
+
+        connection.metadata.url(Endpoint::Token)?;
+        if !settings.redirect_uris().is_empty() {
+            connection.metadata.url(Endpoint::Authorization)?;
+        }
+        if settings.allows_device_flow() {
+            connection.check_device_endpoint()?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,142 @@
+//! Validates the claims of an ID token (OpenID Connect Core section 3.1.3.7), and combines them with UserInfo.
+
+use carrack_authority::time::Timestamp;
+use carrack_base::jwt::token::VerifiedClaims;
+use serde_json::Value;
+
+use super::{Refusal, Settings, discovery::ProviderMetadata};
+use crate::auth::jwt::find_claim;
+
+/// Size limit of a subject or a name. The standard allows 255 bytes, but a subject that encodes an LDAP name is longer.
+pub(super) const SUBJECT_BYTES_MAX: usize = 512;
+
+/// A person whose identity the provider has confirmed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Person {
+    /// The value of `NameClaim`, or the subject if that claim is missing or not printable.
+    pub name: String,
+    /// The `sub` claim.
+    pub subject: String,
+    /// The mapped claims, in the form that selectors and bind names use.
+    pub fields: Value,
+}
+
+/// The claims of a valid ID token.
+pub(super) struct PersonClaims<'a> {
+    settings: &'a Settings,
+    subject: String,
+    /// Always an object.
+    claims: Value,
+    is_email_unverified: bool,
+}
+
+impl<'a> PersonClaims<'a> {
+    /// Checks that the provider issued the token to this client for this sign-in. The device flow has no `nonce`.
+    pub(super) fn from_id_token(
+        token: VerifiedClaims,
+        settings: &'a Settings,
+        metadata: &ProviderMetadata,
+        nonce: Option<&str>,
+        now: Timestamp,
+    ) -> Result<Self, Refusal> {
+        token.expires_at.ok_or(Refusal::NoExpiry)?;
+        settings.jwt.check_times(&token, now).map_err(Refusal::Claims)?;
+
+        let claims = Value::Object(token.all);
+        if !claims["iss"].as_str().is_some_and(|issuer| metadata.is_issuer(issuer)) {
+            return Err(Refusal::Issuer { expected: metadata.issuer.clone() });
+        }
+
+        if !token.audiences.contains(&settings.client_id) {
+            return Err(Refusal::Audience);
+        }
+        settings.jwt.check_audiences(&token.audiences).map_err(Refusal::Claims)?;
+        if !claims["azp"].is_null() && claims["azp"] != settings.client_id {
+            return Err(Refusal::AuthorizedParty);
+        }
+
+        if nonce.is_some_and(|nonce| claims["nonce"] != nonce) {
+            return Err(Refusal::Nonce);
+        }
+        if !settings.acr_values.is_empty() && !settings.acr_values.iter().any(|class| claims["acr"] == *class) {
+            return Err(Refusal::AuthenticationClass { expected: settings.acr_values.clone() });
+        }
+
+        let subject = printable_text(&claims["sub"]).ok_or(Refusal::Subject)?.to_owned();
+        Ok(Self { settings, subject, is_email_unverified: is_email_unverified(&claims), claims })
+    }
+
+    /// Returns whether the name or a mapped claim is missing.
+    pub(super) fn is_incomplete(&self) -> bool {
+        let mut needed = self.settings.jwt.mapped_claims().chain([self.settings.name_claim.as_str()]);
+        needed.any(|claim| find_claim(&self.claims, claim).is_none())
+    }
+
+    /// Adds the claims that the ID token lacks.
+    pub(super) fn add_user_info(&mut self, user_info: Value) -> Result<(), Refusal> {
+        if user_info["sub"] != self.subject {
+            return Err(Refusal::UserInfoSubject);
+        }
+
+        self.is_email_unverified |= is_email_unverified(&user_info);
+        fill_missing(&mut self.claims, user_info);
+        Ok(())
+    }
+
+    pub(super) fn into_person(mut self) -> Result<Person, Refusal> {
+        if let Some(claim) = self.settings.jwt.mapped_claims().find(|claim| self.is_deferred(claim)) {
+            return Err(Refusal::DeferredClaim { claim: claim.to_owned() });
+        }
+        if self.is_email_unverified {
+            self.claims["email"] = Value::Null;
+        }
+
+        let fields = self.settings.jwt.map_claims(&self.claims).map_err(Refusal::Mapping)?;
+        let name = find_claim(&self.claims, &self.settings.name_claim).and_then(printable_text);
+        Ok(Person { name: name.unwrap_or(&self.subject).to_owned(), subject: self.subject, fields })
+    }
+
+    /// Returns whether the provider left out a claim's value, as Microsoft Entra does for a member of many groups.
+    fn is_deferred(&self, claim: &str) -> bool {
+        let top_level_name = match claim.strip_prefix('/') {
+            Some(pointer) => pointer.split('/').next().unwrap_or_default().replace("~1", "/").replace("~0", "~"),
+            None => claim.to_owned(),
+        };
+
+        let omits_groups = is_true(&self.claims["hasgroups"]) && self.claims["groups"].is_null();
+        self.claims["_claim_names"].get(&top_level_name).is_some() || (top_level_name == "groups" && omits_groups)
+    }
+}
+
+/// Copies the values that `target` lacks. The JSON parser limits the depth of the recursion.
+fn fill_missing(target: &mut Value, source: Value) {
+    match (target, source) {
+        (Value::Object(target), Value::Object(source)) => {
+            for (name, value) in source {
+                fill_missing(target.entry(name).or_insert(Value::Null), value);
+            }
+        }
+        (target @ Value::Null, source) => *target = source,
+        _ => {}
+    }
+}
+
+/// An absent `email_verified` does not count, because some providers never send it.
+fn is_email_unverified(claims: &Value) -> bool {
+    !claims["email_verified"].is_null() && !is_true(&claims["email_verified"])
+}
+
+/// Some providers send booleans as strings.
+fn is_true(value: &Value) -> bool {
+    *value == true || value.as_str().is_some_and(|text| text.eq_ignore_ascii_case("true"))
+}
+
+/// Returns a string that is safe to show in a terminal or a log: it can neither break nor reorder a line.
+pub(super) fn printable_text(value: &Value) -> Option<&str> {
+    let is_unsafe = |character: char| {
+        character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    value
+        .as_str()
+        .filter(|text| !text.trim().is_empty() && text.len() <= SUBJECT_BYTES_MAX && !text.contains(is_unsafe))
+}

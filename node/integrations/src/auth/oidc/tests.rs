@@ -1,0 +1,1 @@
+//! Sign-ins against an in-memory provider.
