@@ -28,6 +28,7 @@ mod vault;
 use std::sync::Arc;
 
 pub use self::{
+    ca::leaves::parse_decimal_serial,
     operator::agents::AGENTS_LISTED_MAX,
     state::{ApiState, Listener},
 };

@@ -11,7 +11,10 @@ use carrack_client::{
 use futures::future::join_all;
 use serde_json::json;
 
-use super::paginate;
+use super::{
+    paginate,
+    search::{objects::matches_agent, term::SearchTerm},
+};
 use crate::{api::Failure, visit::Visit};
 
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
@@ -34,10 +37,8 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
         connections.extend(connected.map(|agent| (&agent.node_name, (server, agent.bundle_revision))));
     }
 
-    let search = visit.field("search").to_lowercase();
-    let is_match = |name: &String| name.to_lowercase().contains(&search);
-    let matching = agents.iter().filter(|agent| is_match(&agent.node_name) || agent.pod.as_ref().is_some_and(is_match));
-    let matching = Vec::from_iter(matching);
+    let term = SearchTerm::parse(visit.field("search"));
+    let matching = Vec::from_iter(agents.iter().filter(|agent| matches_agent(visit, &term, agent)));
     let (page_rows, pages) = paginate(visit, &matching);
 
     let row = |agent: &&AgentEntry| {
