@@ -15,7 +15,7 @@ use carrack_server::{
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-use super::PAGE_ROWS;
+use super::{PAGE_ROWS, search::term::unquote};
 use crate::{
     api::{Failure, Query},
     visit::Visit,
@@ -74,7 +74,8 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let AuditServers { servers, .. } = visit.api.get(&LIST_AUDIT_SERVERS, &[]).await?;
     let now = visit.ui.context.replica.cluster_time();
     let since = duration::parse(visit.field("period")).map(|period| now.minus(period).to_string()).unwrap_or_default();
-    let fields = ["actor", "action", "target", "request-id", "until"].map(|name| (name, visit.field(name)));
+    let fields =
+        ["actor", "action", "target", "request-id", "until"].map(|name| (name, filter_text(visit.field(name))));
     let filters = [&fields[..], &[("since", &since)]].concat();
 
     let search = |server| newest(visit, server, visit.field("log"), &filters, PAGE_ROWS + 1, PAGES_MAX);
@@ -119,6 +120,12 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let older = older.map(|time| time.to_string());
     let searched = is_partial.then_some(PAGES_MAX);
     visit.render("audit.html", json!({ "rows": rows, "older": older, "warnings": warnings, "searched": searched }))
+}
+
+/// Removes the quotes around a pasted value. A description that only ends with a quote must still match exactly.
+fn filter_text(field: &str) -> &str {
+    let unquoted = unquote(field);
+    if field.starts_with(unquoted) { field } else { unquoted }
 }
 
 pub(super) fn row(record: &Record) -> Value {
