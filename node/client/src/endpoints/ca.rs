@@ -7,9 +7,14 @@ use crate::{Parameter, acme::*, backup::*, ca::*, endpoint::endpoints, value::Te
 
 const PEM: Parameter = flag("pem", "Returns only the certificates, in PEM format.");
 const ALLOW_POST_QUANTUM: Parameter = flag("allow-post-quantum", "Confirms a rotation to an ML-DSA root.");
-const LEAF_FILTERS: [Parameter; 12] = [
+pub const AS_ADMINISTRATOR: Parameter = flag(
+    "as-administrator",
+    "Lists only the request's namespace, and needs `acl:write` there instead of `operator:read`.",
+);
+const LEAF_FILTERS: [Parameter; 14] = [
     text("service", "The service's name, as `web` or `NAMESPACE/web`."),
     text("namespace", "The service's namespace."),
+    text("spiffe-id", "The SPIFFE ID in the certificate."),
     text("node", "The agent or server that holds the certificate."),
     text("accessor", "The token that requested the certificate."),
     text("accessor-prefix", "The first digits of that token's accessor ID."),
@@ -24,6 +29,7 @@ const LEAF_FILTERS: [Parameter; 12] = [
     ),
     number("before", "Continues below this `Sequence`."),
     number("limit", "The page size, from 1 to 1000."),
+    AS_ADMINISTRATOR,
 ];
 
 endpoints! {
@@ -159,14 +165,15 @@ endpoints! {
     /// Lists this datacenter's unexpired certificates, newest first. A certificate is listed only if it matches all
     /// parameters.
     LIST_LEAVES: GET "/v1/carrack/leaves" () -> LeavesResponse, LEAF_FILTERS;
-    /// Lists the certificates of the datacenter in `dc`, without sending the token to a secondary.
+    /// Lists the certificates of the datacenter in `dc`, without sending the token to a secondary. It always needs
+    /// `operator:read`.
     LIST_REMOTE_LEAVES: GET "/v1/carrack/remote/leaves" () -> LeavesResponse, LEAF_FILTERS;
     /// Returns a page of the issuance log. With a nonzero `index`, the request blocks only while there is no record
     /// after `after`.
     READ_ISSUANCE_LOG: GET "/v1/carrack/issuance" () -> IssuanceLogPage,
         [number("after", "Continues after this `Sequence`."), number("limit", "The page size, at most 1000."), INDEX, WAIT];
     /// Lists the names of services. For a namespace with DNS suffixes, `acl:read` there suffices.
-    LIST_SERVICE_NAMES: GET "/v1/carrack/service-names" () -> Vec<ServiceNamesEntry>, BLOCKING;
+    LIST_SERVICE_NAMES: GET "/v1/carrack/service-names" () -> Vec<ServiceNamesEntry>, [AS_ADMINISTRATOR, INDEX, WAIT];
     /// Changes the names and the lifetime of a service. Under a namespace's DNS suffixes, `acl:write` there suffices.
     CHANGE_SERVICE_NAMES: PUT "/v1/carrack/service-names" (ServiceNamesRequest) -> ServiceNamesEntry;
     /// Lists the DNS suffixes that are delegated to a namespace.

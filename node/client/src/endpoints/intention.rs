@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BLOCKING, INDEX, WAIT, flag, number, text};
+use super::{AS_ADMINISTRATOR, BLOCKING, INDEX, WAIT, flag, number, text};
 use crate::{Parameter, endpoint::endpoints, intention::*};
 
 const SOURCE: Parameter = text("source", "Required. The client's service name or SPIFFE ID.");
@@ -67,5 +67,5 @@ endpoints! {
     AUTHORIZE_CONNECTION: POST "/v1/agent/connect/authorize" (ConnectionRequest) -> AuthorizeResponse;
     /// Lists the observed traffic, and how the current intentions would decide it. carrack keeps at most 10,000 pairs
     /// of services, and drops a pair after 40 days without traffic.
-    LIST_EDGES: GET "/v1/carrack/edges" () -> Vec<TrafficEdge>, BLOCKING;
+    LIST_EDGES: GET "/v1/carrack/edges" () -> Vec<TrafficEdge>, [AS_ADMINISTRATOR, INDEX, WAIT];
 }

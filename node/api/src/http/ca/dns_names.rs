@@ -39,7 +39,11 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<ServiceNamesEntry
     let own = request.listed_namespace();
 
     let read = |view: &StateView| {
-        let assigner = authorize(view, &own, OperatorRead, AclRead(&own))?;
+        let assigner = match view.caller.administered_namespace(&request.parameters, view.state())? {
+            Some(_) => Assigner::Administrator,
+            None => authorize(view, &own, OperatorRead, AclRead(&own))?,
+        };
+
         Ok(service_names::list(view.state(), |namespace| match assigner {
             Assigner::Operator => request.parameters.covers_namespace(namespace),
             Assigner::Administrator => namespace == own.as_str(),

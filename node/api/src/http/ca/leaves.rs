@@ -34,6 +34,8 @@ pub(crate) async fn list(request: RequestContext) -> Reply<LeavesResponse> {
 
     let view = request.view().await?;
     let state = view.state();
+    let filter = filter.confined_to(view.caller.administered_namespace(&request.parameters, state)?);
+
     let mut records = filter.search(state, request.now());
     let leaves = Vec::from_iter(
         records.by_ref().take(limit.unwrap_or(LEAVES_PER_RESPONSE_MAX)).map(|record| entry(state, record)),
@@ -139,7 +141,7 @@ pub(crate) fn serial(text: &str) -> Result<Serial, HttpError> {
 }
 
 /// Returns `None` if `text` is not a decimal number that fits in a serial number.
-fn parse_decimal_serial(text: &str) -> Option<Serial> {
+pub fn parse_decimal_serial(text: &str) -> Option<Serial> {
     let mut bytes = [0_u8; 20];
 
     for character in text.chars() {

@@ -67,10 +67,16 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
     let own_domain = &request.api_state.context.identity.trust_domain;
 
     let read = |view: &StateView| {
+        let administered = view.caller.administered_namespace(&request.parameters, view.state())?;
+        let is_listed = |namespace: &str| match &administered {
+            Some(administered) => namespace == administered.as_str(),
+            None => request.parameters.covers_namespace(namespace),
+        };
+
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
         let flows = view.state().access().flows().all().filter(|flow| {
             flow.observation.namespaces(own_domain).all(|name| view.state().access().has_namespace(name))
-                && flow.observation.namespaces(own_domain).any(|name| request.parameters.covers_namespace(name))
+                && flow.observation.namespaces(own_domain).any(is_listed)
         });
         Ok(flows.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), own_domain, default)).collect::<Vec<_>>())
     };

@@ -12,6 +12,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_client::endpoints::AS_ADMINISTRATOR;
 use carrack_server::issuance::service::TOKEN_IS_STALE;
 use subtle::ConstantTimeEq;
 
@@ -35,9 +36,13 @@ pub enum RoutePermission {
     OperatorRead,
     /// `operator:write`
     OperatorWrite,
-    /// `operator:read`, or `acl:read` in a namespace that has DNS suffixes. The handler checks which namespace.
+    /// `operator:read`, or with `?as-administrator`, `acl:write` in the request's namespace. The handler must confine
+    /// its response to [`Caller::administered_namespace`].
+    OperatorOrAdministrator,
+    /// Like [`Self::OperatorOrAdministrator`], or `acl:read` in a namespace that has DNS suffixes. The handler checks
+    /// which namespace.
     NamesRead,
-    /// Like [`Self::NamesRead`], with write access.
+    /// `operator:write`, or `acl:write` in a namespace that has DNS suffixes.
     NamesWrite,
     /// `acl:read` in the namespace `default`.
     AclRead,
@@ -68,7 +73,7 @@ impl RoutePermission {
             Self::ServiceWrite => Some("service:write"),
             Self::IntentionRead => Some("intention:read"),
             Self::IntentionWrite => Some("intention:write"),
-            Self::OperatorRead | Self::NamesRead => Some("operator:read"),
+            Self::OperatorRead | Self::OperatorOrAdministrator | Self::NamesRead => Some("operator:read"),
             Self::OperatorWrite | Self::NamesWrite => Some("operator:write"),
             Self::AclRead | Self::AclReadScoped => Some("acl:read"),
             Self::AclWrite | Self::AclWriteScoped => Some("acl:write"),
@@ -177,7 +182,10 @@ impl<'a> RequiredPermission<'a> {
             (RoutePermission::IntentionWrite, PathVariable::Destination(destination)) => {
                 Self::IntentionWrite(destination)
             }
-            (RoutePermission::OperatorRead | RoutePermission::NamesRead, _) => Self::OperatorRead,
+            (
+                RoutePermission::OperatorRead | RoutePermission::OperatorOrAdministrator | RoutePermission::NamesRead,
+                _,
+            ) => Self::OperatorRead,
             (RoutePermission::OperatorWrite | RoutePermission::NamesWrite, _) => Self::OperatorWrite,
             (RoutePermission::AclRead, _) => Self::AclRead(default_namespace),
             (RoutePermission::AclWrite, _) => Self::AclWrite(default_namespace),
@@ -321,6 +329,18 @@ impl Caller {
         }
     }
 
+    /// Returns the namespace to which `?as-administrator` confines a list, or `None` without that parameter. Returns an
+    /// error if the caller does not administer the namespace.
+    pub fn administered_namespace(&self, parameters: &Parameters, state: &State) -> Result<Option<Name>, HttpError> {
+        if !parameters.flag(AS_ADMINISTRATOR.name)? {
+            return Ok(None);
+        }
+
+        let namespace = parameters.single_namespace()?.cloned().unwrap_or_else(Name::default_namespace);
+        self.require(RequiredPermission::AclWrite(&namespace), state)?;
+        Ok(Some(namespace))
+    }
+
     /// Returns the caller's token, or an error if the caller is anonymous.
     pub fn token(&self) -> Result<&Arc<Token>, HttpError> {
         match self {
@@ -380,6 +400,9 @@ impl RoutePermission {
             Some(RequiredPermission::AclRead(_)) if self == Self::AclReadScoped && parameters.is_of_every_namespace => {
                 RequiredPermission::AclReadAnyNamespace
             }
+            Some(_) if self.admits_administrators() && parameters.flag(AS_ADMINISTRATOR.name)? => {
+                RequiredPermission::AclWrite(namespace)
+            }
             Some(required) => required,
         };
 
@@ -394,6 +417,10 @@ impl RoutePermission {
             Err(denial) if !self.is_delegated_to(&caller, state) => Err(denial),
             _ => Ok(caller),
         }
+    }
+
+    fn admits_administrators(self) -> bool {
+        matches!(self, Self::OperatorOrAdministrator | Self::NamesRead)
     }
 
     fn is_delegated_to(self, caller: &Caller, state: &State) -> bool {

@@ -11,8 +11,8 @@ use crate::http::request::{
         RoutePermission,
         RoutePermission::{
             AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
-            IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorRead,
-            OperatorWrite, Public, ServiceWrite,
+            IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorOrAdministrator,
+            OperatorRead, OperatorWrite, Public, ServiceWrite,
         },
     },
     body,
@@ -32,9 +32,16 @@ pub(super) fn route<B, R, A>(
         }
         NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
         // Routes with these permissions accept a namespace only if their table entry opts in.
-        Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead | AuditRead | Management => {
-            NamespaceUse::Refused
-        }
+        Public
+        | AnyToken
+        | OperatorOrAdministrator
+        | OperatorRead
+        | OperatorWrite
+        | AclRead
+        | AclWrite
+        | AgentRead
+        | AuditRead
+        | Management => NamespaceUse::Refused,
     };
 
     Route {

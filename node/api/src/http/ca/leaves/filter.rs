@@ -52,6 +52,9 @@ impl HexPrefix {
 pub(super) struct LeafFilter {
     service: Option<String>,
     namespace: Option<String>,
+    /// The only namespace that the caller may list, whatever the other conditions select.
+    administered: Option<Name>,
+    identity: Option<Identity>,
     node: Option<String>,
     token: Option<Option<Uuid>>,
     issuer: Option<String>,
@@ -87,6 +90,8 @@ impl LeafFilter {
             namespace: text("namespace")
                 .or_else(|| explicit_namespace.filter(|_| service.is_none()).map(Name::to_string)),
             service,
+            administered: None,
+            identity: parameters.parsed("spiffe-id", str::parse::<SpiffeId>)?.map(Identity::Spiffe),
             node: text("node"),
             token: parameters.text("accessor").map(parse_uuid),
             issuer: text("issuer"),
@@ -97,6 +102,10 @@ impl LeafFilter {
             usage,
             before: before.unwrap_or(u64::MAX),
         })
+    }
+
+    pub(super) fn confined_to(self, administered: Option<Name>) -> Self {
+        Self { administered, ..self }
     }
 
     /// Returns the matching certificates, newest first.
@@ -149,6 +158,7 @@ impl LeafFilter {
         let issuance = &record.issuance;
         let token = if let Grant::Token(accessor) = *issuance.grant { Some(accessor.0) } else { None };
         let service = || service_of(&issuance.identity);
+        let is_in_namespace = |namespace: &str| service().is_some_and(|name| name.namespace() == namespace);
 
         self.serial_prefix.as_ref().is_none_or(|prefix| prefix.matches(&issuance.serial.0))
             && self
@@ -156,10 +166,9 @@ impl LeafFilter {
                 .as_ref()
                 .is_none_or(|prefix| token.is_some_and(|accessor| prefix.matches(accessor.as_bytes())))
             && self.service.as_deref().is_none_or(|expected| service().is_some_and(|name| name.as_str() == expected))
-            && self
-                .namespace
-                .as_deref()
-                .is_none_or(|expected| service().is_some_and(|name| name.namespace() == expected))
+            && self.namespace.as_deref().is_none_or(is_in_namespace)
+            && self.administered.as_ref().map(Name::as_str).is_none_or(is_in_namespace)
+            && self.identity.as_ref().is_none_or(|expected| *expected == *issuance.identity)
             && self.token.is_none_or(|expected| expected.is_some() && expected == token)
             && self.node.as_deref().is_none_or(|expected| match &issuance.holder.id {
                 HolderId::Agent(node) => node.as_str() == expected,
