@@ -1,6 +1,8 @@
 //! The list of intentions, and the pages for one pair of services.
 
+mod filter;
 mod matrix;
+pub(super) mod traffic;
 
 use std::cmp::Reverse;
 
@@ -11,21 +13,23 @@ use axum::{
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_client::{
     acl::PermissionCheck,
-    endpoints::{EXPLAIN_INTENTION, LIST_EDGES, LIST_INTENTIONS, READ_INTENTION},
+    endpoints::{EXPLAIN_INTENTION, LIST_INTENTIONS, READ_INTENTION},
     header,
-    intention::{IntentionEntry, TrafficEdge},
+    intention::IntentionEntry,
 };
 use serde::Serialize;
 use serde_json::json;
 
-use super::paginate;
+use self::filter::IntentionFilter;
+use super::{paginate, services::Scope};
 use crate::{
     api::{Failure, permission},
+    browser::url,
     visit::Visit,
 };
 
 /// A name that no intention is expected to have. It replaces `*`, because the API explains only single services.
-const UNNAMED: &str = "any-other";
+pub(super) const UNNAMED: &str = "any-other";
 
 /// An intention, with its source and destination in the notation of the CLI.
 #[derive(Clone, Serialize)]
@@ -47,7 +51,7 @@ impl Row {
 }
 
 /// Formats a name as the CLI does, so that it means the same service when the user enters it.
-fn qualified(visit: &Visit<'_>, namespace: &str, name: &str) -> String {
+pub(super) fn qualified(visit: &Visit<'_>, namespace: &str, name: &str) -> String {
     match namespace {
         _ if name.contains('/') => name.into(),
         "" | DEFAULT_NAMESPACE if visit.namespace() == DEFAULT_NAMESPACE => name.into(),
@@ -57,7 +61,11 @@ fn qualified(visit: &Visit<'_>, namespace: &str, name: &str) -> String {
 }
 
 /// Returns whether the token has `access` to the intentions of each destination.
-async fn check_destinations(visit: &Visit<'_>, access: &str, destinations: &[&str]) -> Result<Vec<bool>, Failure> {
+pub(super) async fn check_destinations(
+    visit: &Visit<'_>,
+    access: &str,
+    destinations: &[&str],
+) -> Result<Vec<bool>, Failure> {
     let checks = destinations.iter().map(|destination| {
         let destination = destination.replace('*', UNNAMED);
         let (namespace, name) = destination.rsplit_once('/').unwrap_or((visit.namespace(), &destination));
@@ -87,42 +95,54 @@ pub(crate) async fn existing(visit: &Visit<'_>) -> Result<Option<IntentionEntry>
     }
 }
 
-async fn edges(visit: &Visit<'_>) -> Result<Vec<TrafficEdge>, Failure> {
-    if !visit.may_inspect {
-        return Ok(Vec::new());
+/// Returns the page to show after a change: that of the service from which the user came, or else the list.
+pub(crate) fn return_page(visit: &Visit<'_>) -> String {
+    match visit.field("service") {
+        "" => "/ui/intentions".into(),
+        service => url("/ui/services/details", [("service", service)]),
     }
-
-    let mut edges = visit.api.get(&LIST_EDGES, &[]).await?;
-    for name in edges.iter_mut().flat_map(|edge| [&mut edge.source, &mut edge.destination]) {
-        *name = qualified(visit, DEFAULT_NAMESPACE, name);
-    }
-    Ok(edges)
 }
 
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let search = visit.field("search").to_lowercase();
-    let matches =
-        |services: [&str; 2]| search.is_empty() || services.iter().any(|name| name.to_lowercase().contains(&search));
+    let filter = IntentionFilter::new(visit);
 
     let listed = visit.api.read(LIST_INTENTIONS.request(), &[("ns", "*")]).await?;
     let is_filtered = listed.header(header::FILTERED).is_some_and(|value| value == "true");
     let all = Vec::from_iter(listed.decode::<Vec<_>>()?.value.into_iter().map(|intention| Row::new(visit, intention)));
-    let rows = Vec::from_iter(all.iter().filter(|row| matches([&row.source, &row.destination])));
+    let rows = Vec::from_iter(all.iter().filter(|row| filter.matches(row)));
 
-    let mut edges = edges(visit).await?;
-    edges.retain(|edge| matches([&edge.source, &edge.destination]));
+    let edges = traffic::read(visit, Scope::for_namespace(visit, visit.namespace()).await?).await?;
+    let may_read_traffic = edges.is_some();
+    let mut edges = edges.unwrap_or_default();
+    edges.retain(|edge| filter.matches_pair(&edge.source, &edge.destination));
     edges.sort_by_key(|edge| Reverse((edge.denied, edge.allowed)));
 
     let observed = edges.iter().map(|edge| (&*edge.source, &*edge.destination));
-    let pairs = observed.chain(rows.iter().map(|row| (&*row.source, &*row.destination))).collect();
-    let matrix = matrix::build(visit, pairs, &edges, &all).await?;
+    let pairs = Vec::from_iter(observed.chain(rows.iter().map(|row| (&*row.source, &*row.destination))));
+    let view = match visit.field("view") {
+        view @ ("list" | "matrix" | "denials") => view,
+        _ if matrix::has_room_for(visit, &pairs) => "matrix",
+        _ => "list",
+    };
 
-    let (page_rows, pages) = paginate(visit, &rows);
-    let page_rows = mark_writable(visit, page_rows.iter().copied().cloned().collect()).await?;
-    visit.render(
-        "intentions.html",
-        json!({ "matrix": matrix, "intentions": page_rows, "pages": pages, "is_filtered": is_filtered }),
-    )
+    let mut values = if view == "denials" {
+        let denials = traffic::denials(&edges);
+        let (page_rows, pages) = paginate(visit, &denials);
+        json!({ "denials": traffic::denial_rows(visit, page_rows).await?, "pages": pages })
+    } else {
+        let (page_rows, pages) = paginate(visit, &rows);
+        let page_rows = mark_writable(visit, page_rows.iter().copied().cloned().collect()).await?;
+        json!({ "intentions": page_rows, "pages": pages })
+    };
+    if view == "matrix" {
+        values["matrix"] = matrix::build(visit, pairs, &edges, &all).await?;
+    }
+
+    values["view"] = json!(view);
+    values["is_filtered"] = json!(is_filtered);
+    values["may_read_traffic"] = json!(may_read_traffic);
+    values["blocked"] = json!(edges.iter().filter(|edge| traffic::is_blocked(edge)).count());
+    visit.render("intentions.html", values)
 }
 
 pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
@@ -145,10 +165,18 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
     let is_writable = check_destinations(visit, "write", &[destination.1]).await? == [true];
 
     let services = [source, destination].map(|(_, name)| qualified(visit, namespace.1, name));
-    let mut traffic = edges(visit).await?;
+    let edges = traffic::read(visit, Scope::for_namespace(visit, namespace.1).await?).await?;
+    let mut traffic = edges.unwrap_or_default();
     traffic.retain(|edge| [&edge.source, &edge.destination] == services.each_ref());
 
-    let values = json!({ "decision": decision, "matching": matching, "traffic": traffic, "is_writable": is_writable });
+    // A plain allow would discard HTTP rules, and cannot help a source whose trust domain is not federated.
+    let is_plain_denial = !decision.allowed
+        && decision.intention.as_ref().is_none_or(|intention| intention.action.as_deref() == Some("deny"));
+
+    let values = json!({
+        "decision": decision, "matching": matching, "traffic": traffic, "existing": existing(visit).await?,
+        "is_writable": is_writable, "is_plain_denial": is_plain_denial,
+    });
     visit.render("explain.html", values)
 }
 
@@ -161,11 +189,11 @@ pub(crate) async fn edit(visit: &Visit<'_>) -> Result<Response, Failure> {
     let permissions = (!permissions.is_empty()).then(|| format!("{:#}", json!(permissions)));
     let effect = if permissions.is_some() { "permissions" } else { action.as_deref().unwrap_or("allow") };
     let form = json!({ "effect": effect, "permissions": permissions, "description": description });
-    visit.render("edit_intention.html", json!({ "exists": exists, "form": form }))
+    visit.render("edit_intention.html", json!({ "exists": exists, "form": form, "page": return_page(visit) }))
 }
 
 /// Shows the form again with the user's input.
 pub(crate) fn edit_after_failure(visit: &Visit<'_>, failure: Failure) -> Result<Response, Failure> {
-    let values = json!({ "form": visit.request.fields, "error": failure.message });
+    let values = json!({ "form": visit.request.fields, "error": failure.message, "page": return_page(visit) });
     Ok((failure.status, visit.render("edit_intention.html", values)?).into_response())
 }

@@ -28,6 +28,14 @@ fn first_names<'a>(names: impl Iterator<Item = &'a str>) -> (Vec<&'a str>, bool)
     (found, is_truncated)
 }
 
+/// Returns whether the matrix can show every source and every destination.
+pub(super) fn has_room_for(visit: &Visit<'_>, pairs: &[(&str, &str)]) -> bool {
+    let others = qualified(visit, visit.namespace(), "*");
+    let (_, has_more_sources) = first_names([&*others].into_iter().chain(pairs.iter().map(|pair| pair.0)));
+    let (_, has_more_destinations) = first_names(pairs.iter().map(|pair| pair.1));
+    !has_more_sources && !has_more_destinations
+}
+
 /// The API decides every cell, so the matrix cannot disagree with `authorize`.
 pub(super) async fn build(
     visit: &Visit<'_>,
