@@ -1,5 +1,11 @@
 //! The sessions and permission checks of the web UI, without a browser. `tests/foreign/web_ui.rs` drives its pages.
 
+mod credentials;
+mod oidc;
+mod revocations;
+mod search;
+mod services;
+
 use std::process::Command;
 
 use carrack_tests::{
@@ -222,7 +228,7 @@ fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() 
         put(&operator, &format!("/v1/connect/intentions/exact?source=s{number:02}&destination=db"), &body);
     }
 
-    let matrix = get(&client, "/ui/intentions").body;
+    let matrix = get(&client, "/ui/intentions?view=matrix").body;
     assert!(matrix.contains("sources not shown") && matrix.contains(">1 with an allow"), "{matrix}");
 
     let form = format!("csrf={}&effect=allow&source=a&destination=b&review=1", csrf_token(&client));

@@ -142,5 +142,21 @@ if (address.searchParams.has("done")) {
   history.replaceState(null, "", address);
 }
 
+// Reload and Back must neither resend the form that created a secret, nor restore the secret from the page cache.
+const secret = document.getElementById("secret");
+if (secret) {
+  history.replaceState(null, "", secret.dataset.listPage);
+  addEventListener("pagehide", () => secret.remove());
+  addEventListener("pageshow", ({ persisted }) => {
+    if (persisted) location.reload();
+  });
+}
+
+// A second click would discard the response to the first, which is the only one that has the secret.
+for (const button of document.querySelectorAll("[data-submit-once]")) {
+  button.closest("form")?.addEventListener("submit", () => button.setAttribute("disabled", ""));
+  addEventListener("pageshow", () => button.removeAttribute("disabled"));
+}
+
 const [content, banner] = ["content", "stale"].map((id) => document.getElementById(id));
 if (content && banner) void keepUpToDate(content, banner);

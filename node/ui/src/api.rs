@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     Router,
-    body::{Body, to_bytes},
+    body::{Body, Bytes, to_bytes},
     extract::ConnectInfo,
     http::{self, Extensions, StatusCode},
 };
@@ -51,11 +51,16 @@ impl Failure {
 pub(crate) struct Api<'a> {
     router: &'a Router,
     extensions: Extensions,
-    token: Uuid,
+    token: Option<Uuid>,
 }
 
 impl<'a> Api<'a> {
     pub(crate) fn new(ui: &'a Ui, request: &BrowserRequest, token: Uuid) -> Self {
+        Self { token: Some(token), ..Self::anonymous(ui, request) }
+    }
+
+    /// Creates a client for a visitor who has not signed in.
+    pub(crate) fn anonymous(ui: &'a Ui, request: &BrowserRequest) -> Self {
         fn copy<T: Clone + Send + Sync + 'static>(from: &Extensions, to: &mut Extensions) {
             if let Some(value) = from.get::<T>() {
                 to.insert(value.clone());
@@ -68,22 +73,25 @@ impl<'a> Api<'a> {
             copy(&request.parts.extensions, &mut extensions);
         }
 
-        Self { router: &ui.api, extensions, token }
+        Self { router: &ui.api, extensions, token: None }
     }
 
     /// Sends a request, and returns the response if it is successful.
-    pub(crate) async fn send(&self, mut request: http::Request<Body>) -> Result<Response<()>, Failure> {
-        request.headers_mut().insert(header::TOKEN, self.token.to_string().try_into().map_err(Failure::internal)?);
+    pub(crate) async fn send(&self, request: http::Request<Body>) -> Result<Response<()>, Failure> {
+        require_success(self.exchange(request).await?)
+    }
+
+    /// Sends a request, and returns the response whatever its status.
+    pub(crate) async fn exchange(&self, mut request: http::Request<Body>) -> Result<http::Response<Bytes>, Failure> {
+        if let Some(token) = self.token {
+            request.headers_mut().insert(header::TOKEN, token.to_string().try_into().map_err(Failure::internal)?);
+        }
         *request.extensions_mut() = self.extensions.clone();
 
         let Ok(response) = self.router.clone().oneshot(request).await;
         let (head, body) = response.into_parts();
         let bytes = to_bytes(body, RESPONSE_BYTES_MAX).await.map_err(Failure::internal)?;
-
-        if !head.status.is_success() {
-            return Err(Failure::new(head.status, String::from_utf8_lossy(&bytes)));
-        }
-        Ok(Response::new(head.headers, bytes.into()))
+        Ok(http::Response::from_parts(head, bytes))
     }
 
     /// Sends a request, and decodes its response.
@@ -93,7 +101,16 @@ impl<'a> Api<'a> {
 
     /// Reads the server's local state, so that pages also work without a quorum.
     pub(crate) async fn read<R>(&self, request: Request<R>, query: &Query<'_>) -> Result<Response<()>, Failure> {
-        let response = timeout(READ_TIMEOUT, self.send(encode(request.flag("stale", true), query)?)).await;
+        self.send_with_timeout(encode(request.flag("stale", true), query)?).await
+    }
+
+    /// Reads after this server has applied every committed write. Needs a quorum.
+    pub(crate) async fn read_consistent<R: DeserializeOwned>(&self, request: Request<R>) -> Result<R, Failure> {
+        Ok(self.send_with_timeout(encode(request.flag("consistent", true), &[])?).await?.decode()?.value)
+    }
+
+    async fn send_with_timeout(&self, request: http::Request<Body>) -> Result<Response<()>, Failure> {
+        let response = timeout(READ_TIMEOUT, self.send(request)).await;
         response.map_err(|_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the request got no response in time"))?
     }
 
@@ -116,6 +133,15 @@ impl<'a> Api<'a> {
         }
         Ok(allowed)
     }
+}
+
+pub(crate) fn require_success(response: http::Response<Bytes>) -> Result<Response<()>, Failure> {
+    let (head, bytes) = response.into_parts();
+    if !head.status.is_success() {
+        return Err(Failure::new(head.status, String::from_utf8_lossy(&bytes)));
+    }
+
+    Ok(Response::new(head.headers, bytes.into()))
 }
 
 /// Converts a request for the router, and adds the parameters in `query` that are not empty.

@@ -11,7 +11,12 @@ use axum::{
 use carrack_server::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail};
 use tokio::time::timeout;
 
-use crate::{LINK_PATH, Ui, api::Failure, session::Session, sign_in};
+use crate::{
+    LINK_PATH, Ui,
+    api::Failure,
+    cookie::Cookie,
+    session::{Session, SessionKey},
+};
 
 const FORM_BYTES_MAX: usize = 64 << 10;
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,18 +94,16 @@ impl BrowserRequest {
         self.parts.headers.get(name)?.to_str().ok()
     }
 
-    /// Returns the values of the session cookie. Other programs on the host can add cookies with any bytes and any
-    /// name.
-    pub(crate) fn session_cookies(&self, ui: &Ui) -> impl Iterator<Item = &str> {
-        let name = sign_in::cookie_name(ui);
+    /// Returns the values of a cookie. Other programs on the host can add cookies with any bytes and any name.
+    pub(crate) fn cookies(&self, name: String) -> impl Iterator<Item = &str> {
         let headers = self.parts.headers.get_all(header::COOKIE);
         let pairs = headers.into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         pairs.filter_map(move |pair| str::from_utf8(pair).ok()?.trim().strip_prefix(&name)?.strip_prefix('='))
     }
 
     pub(crate) fn session(&self, ui: &Ui) -> Result<Option<Session>, Failure> {
-        for cookie in self.session_cookies(ui) {
-            if let Some(session) = ui.sessions.key()?.open_cookie(cookie, ui.context.replica.cluster_time()) {
+        for cookie in self.cookies(Cookie::SESSION.name(ui)) {
+            if let Some(session) = SessionKey::current(ui)?.open_cookie(cookie, ui.context.replica.cluster_time()) {
                 return Ok(Some(session));
             }
         }
@@ -123,6 +126,15 @@ impl BrowserRequest {
 
     fn host(&self) -> Option<&str> {
         self.parts.uri.authority().map(|authority| authority.as_str()).or_else(|| self.header("host"))
+    }
+
+    /// Returns whether the browser uses HTTPS. On the plaintext listener, a local proxy may have terminated TLS.
+    pub(crate) fn is_https(&self, ui: &Ui) -> bool {
+        let page = self.header("origin").or_else(|| self.header("referer"));
+        let page_host = page.and_then(|page| page.strip_prefix("https://")?.split('/').next());
+        let is_from_https_page = page_host.zip(self.host()).is_some_and(|(page, own)| page.eq_ignore_ascii_case(own));
+
+        ui.is_tls || is_from_https_page || self.header("x-forwarded-proto") == Some("https")
     }
 
     /// Returns the URL at which the browser has reached this listener.

@@ -10,6 +10,7 @@ mod actions;
 mod api;
 mod browser;
 mod command;
+mod cookie;
 mod session;
 mod sign_in;
 mod templates;
@@ -26,10 +27,13 @@ use axum::{
     routing::{any, get},
 };
 use carrack_api::http::Listener;
-use carrack_server::context::ServerContext;
+use carrack_server::{
+    context::ServerContext,
+    sealed_text::{KeyPurpose, TextKeyCache},
+};
 use tokio::sync::Semaphore;
 
-use self::{api::Failure, browser::BrowserRequest, session::Sessions, visit::Visit};
+use self::{api::Failure, browser::BrowserRequest, visit::Visit};
 
 /// The path to which `carrack ui` sends its token, to get a sign-in link.
 const LINK_PATH: &str = "/ui/link";
@@ -41,7 +45,7 @@ struct Ui {
     api: Router,
     context: Arc<ServerContext>,
     is_tls: bool,
-    sessions: Sessions,
+    session_keys: TextKeyCache,
     pages: Semaphore,
 }
 
@@ -55,7 +59,7 @@ pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> R
         api: api.clone(),
         context: context.clone(),
         is_tls: listener == Listener::Https,
-        sessions: Sessions::new(context.clone()),
+        session_keys: TextKeyCache::new(KeyPurpose::UiSession),
         pages: Semaphore::new(PAGES_MAX),
     });
     let handler = any(move |request: Request| async move {
@@ -75,10 +79,12 @@ async fn route(ui: &Ui, request: Request) -> Result<Response, Failure> {
         ("GET", "/ui/assets/ui.css") => asset("text/css; charset=utf-8", include_str!("../assets/ui.css")),
         ("GET", "/ui/assets/ui.js") => asset("text/javascript; charset=utf-8", include_str!("../assets/ui.js")),
         ("GET", "/ui/assets/icon.svg") => asset("image/svg+xml", include_str!("../assets/icon.svg")),
-        ("GET", "/ui/sign-in") => Ok(sign_in::form(ui, &request, None)),
+        ("GET", "/ui/sign-in") => Ok(sign_in::form(ui, &request, None).await),
         ("POST", "/ui/sign-in") => sign_in::submit(ui, &request).await,
         ("POST", LINK_PATH) => Ok(sign_in::create_link(ui, &request).await),
         ("GET", LINK_PATH) => sign_in::follow_link(ui, &request).await,
+        ("GET", "/ui/oidc/start") => Ok(Box::pin(sign_in::oidc::start(ui, &request)).await),
+        ("GET", sign_in::oidc::CALLBACK_PATH) => Box::pin(sign_in::oidc::finish(ui, &request)).await,
         ("GET" | "POST", _) => {
             let Some(visit) = Visit::authenticate(ui, &request).await? else {
                 return Ok(sign_in::redirect(ui, &request));
@@ -110,14 +116,20 @@ async fn route_visit(visit: &Visit<'_>) -> Result<Response, Failure> {
         ("GET", "/ui/rotation") => views::rotation::show(visit).await,
         ("GET", "/ui/certificates") => views::certificates::list(visit).await,
         ("GET", "/ui/certificates/details") => views::certificates::details(visit).await,
+        ("GET", "/ui/revocations") => views::revocations::list(visit).await,
+        ("GET", "/ui/search") => views::search::show(visit).await,
+        ("GET", "/ui/services") => views::services::list(visit).await,
+        ("GET", "/ui/services/details") => views::services::details(visit).await,
         ("GET", "/ui/agents") => views::agents::list(visit).await,
         ("GET", "/ui/intentions") => views::intentions::list(visit).await,
         ("GET", "/ui/intentions/explain") => views::intentions::explain(visit).await,
         ("GET", "/ui/intentions/edit") => views::intentions::edit(visit).await,
         ("GET", "/ui/access") => views::access::list(visit).await,
         ("GET", "/ui/access/policy") => views::access::policy(visit).await,
+        ("GET", "/ui/access/new-token") => views::credentials::new_token(visit).await,
+        ("GET", "/ui/access/acme") => views::credentials::list_acme(visit).await,
         ("GET", "/ui/audit") => views::audit::show(visit).await,
-        ("POST", "/ui/sign-out") => Ok(sign_in::sign_out(visit)),
+        ("POST", "/ui/sign-out") => Ok(sign_in::sign_out(visit).await),
         _ => Err(Failure::new(StatusCode::NOT_FOUND, "the web UI has no page at this address")),
     }
 }

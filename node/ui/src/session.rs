@@ -1,35 +1,77 @@
 //! Encrypts the user's token into a session cookie or a sign-in link, so that servers store no sessions.
 //!
-//! The key is derived from the active root of the datacenter's server CA. All servers of the datacenter therefore have
-//! it, and replacing that root, as after a compromise, ends every session.
+//! Every server of the datacenter has the key. Replacing the root of the server CA changes it, and ends every session.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use axum::http::StatusCode;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_authority::{
-    id::{KeyId, RequestId},
-    time::Timestamp,
-};
-use carrack_server::context::ServerContext;
+use carrack_authority::{id::RequestId, time::Timestamp};
+use carrack_server::sealed_text::{TextKey, TextNonce};
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::api::Failure;
+use crate::{Ui, api::Failure};
 
 pub(crate) const SESSION_TTL: Duration = Duration::from_secs(12 * 3600);
+/// The API's `state` parameter expires after the same time.
+pub(crate) const PENDING_SIGN_IN_TTL: Duration = Duration::from_secs(600);
+
 /// The associated data, which keeps a link from being used as a cookie.
 const COOKIE: &[u8] = b"cookie";
 const LINK: &[u8] = b"link";
+const PENDING_SIGN_IN: &[u8] = b"pending sign-in";
 
 pub(crate) struct Session {
     pub(crate) token: Uuid,
+    pub(crate) source: TokenSource,
     /// The cookie's random nonce, which scripts and other sites cannot read.
     pub(crate) csrf_token: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum TokenSource {
+    /// The user supplied the token, and may also use it elsewhere.
+    User,
+    /// An OIDC sign-in created the token for this session alone. The person can also sign in to `namespaces`.
+    Oidc { namespaces: Vec<String> },
+}
+
+impl TokenSource {
+    const OIDC_PREFIX: &str = "oidc:";
+
+    /// `User` is empty, so that servers below feature level 5 can read and write those cookies.
+    fn encode(&self) -> String {
+        match self {
+            Self::User => String::new(),
+            Self::Oidc { namespaces } => format!("{}{}", Self::OIDC_PREFIX, namespaces.join(",")),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::User);
+        }
+
+        let list = str::from_utf8(bytes).ok()?.strip_prefix(Self::OIDC_PREFIX)?;
+        Some(Self::Oidc { namespaces: list.split_terminator(',').map(str::to_owned).collect() })
+    }
+}
+
+/// An OIDC sign-in for which the browser is at the provider.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct PendingSignIn {
+    pub(crate) method: String,
+    pub(crate) client_nonce: String,
+    /// Identifies the provider's redirect, so that another site can neither cancel the sign-in nor forge an error.
+    pub(crate) state_hash: String,
+    /// The page to open afterwards.
+    pub(crate) next: String,
+    pub(crate) is_https: bool,
+    /// The token to delete after a namespace switch. The provider's redirect does not carry the session cookie.
+    pub(crate) replaced_token: Option<Uuid>,
+    pub(crate) expires_at: Timestamp,
 }
 
 /// The content of a sign-in link.
@@ -40,22 +82,41 @@ pub(crate) struct Link {
     pub(crate) server: String,
 }
 
-pub(crate) struct SessionKey(LessSafeKey);
+pub(crate) struct SessionKey(Arc<TextKey>);
 
 impl SessionKey {
-    fn new(secret: &[u8]) -> Option<Self> {
-        UnboundKey::new(&AES_256_GCM, secret).ok().map(LessSafeKey::new).map(Self)
+    pub(crate) fn current(ui: &Ui) -> Result<Self, Failure> {
+        ui.session_keys.key(&ui.context).map(Self).map_err(|error| {
+            let message = format!("this server has no session key yet ({error}); retry, or use another server");
+            Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
+        })
     }
 
     /// `nonce` must be random.
-    pub(crate) fn seal_cookie(&self, token: Uuid, nonce: [u8; NONCE_LEN], now: Timestamp) -> String {
-        self.seal(COOKIE, nonce, token, &now.plus(SESSION_TTL).0.to_be_bytes())
+    pub(crate) fn seal_cookie(&self, token: Uuid, source: &TokenSource, nonce: TextNonce, now: Timestamp) -> String {
+        let expiry = now.plus(SESSION_TTL).0.to_be_bytes();
+        self.seal(COOKIE, nonce, token, &[&expiry, source.encode().as_bytes()].concat())
     }
 
     pub(crate) fn open_cookie(&self, text: &str, now: Timestamp) -> Option<Session> {
-        let (nonce, token, expiry) = self.open(COOKIE, text)?;
-        let expires_at = Timestamp(u64::from_be_bytes(expiry.try_into().ok()?));
-        (now < expires_at).then(|| Session { token, csrf_token: URL_SAFE_NO_PAD.encode(nonce) })
+        let (nonce, token, rest) = self.open(COOKIE, text)?;
+        let (expiry, source) = rest.split_first_chunk()?;
+        let expires_at = Timestamp(u64::from_be_bytes(*expiry));
+        let source = TokenSource::decode(source)?;
+
+        (now < expires_at).then(|| Session { token, source, csrf_token: URL_SAFE_NO_PAD.encode(nonce) })
+    }
+
+    /// `nonce` must be random.
+    pub(crate) fn seal_pending_sign_in(&self, pending: &PendingSignIn, nonce: TextNonce) -> Result<String, Failure> {
+        let plaintext = Zeroizing::new(serde_json::to_vec(pending)?);
+        Ok(self.0.seal(PENDING_SIGN_IN, nonce, &plaintext))
+    }
+
+    pub(crate) fn open_pending_sign_in(&self, text: &str, now: Timestamp) -> Option<PendingSignIn> {
+        let unsealed = self.0.open(PENDING_SIGN_IN, text)?;
+        let pending: PendingSignIn = serde_json::from_slice(&unsealed.plaintext).ok()?;
+        (now < pending.expires_at).then_some(pending)
     }
 
     pub(crate) fn seal_link(&self, link: &Link) -> String {
@@ -67,52 +128,14 @@ impl SessionKey {
         Some(Link { token, id: RequestId(nonce), server: String::from_utf8(server).ok()? })
     }
 
-    fn seal(&self, purpose: &[u8], nonce: [u8; NONCE_LEN], token: Uuid, rest: &[u8]) -> String {
-        let mut bytes = [token.as_bytes(), rest].concat();
-        self.0
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(purpose), &mut bytes)
-            .expect("AES-GCM fails only for gigabytes of input");
-        URL_SAFE_NO_PAD.encode([&nonce[..], &bytes].concat())
+    fn seal(&self, kind: &[u8], nonce: TextNonce, token: Uuid, rest: &[u8]) -> String {
+        self.0.seal(kind, nonce, &Zeroizing::new([token.as_bytes(), rest].concat()))
     }
 
-    fn open(&self, purpose: &[u8], text: &str) -> Option<([u8; NONCE_LEN], Uuid, Vec<u8>)> {
-        let mut bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(text).ok()?);
-        let (nonce, sealed) = bytes.split_first_chunk_mut()?;
-        let plain = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(purpose), sealed).ok()?;
-        let (token, rest) = plain.split_first_chunk()?;
-        Some((*nonce, Uuid::from_bytes(*token), rest.to_vec()))
-    }
-}
-
-/// Derives the session key on first use, and again when the server CA has a new root.
-pub(crate) struct Sessions {
-    context: Arc<ServerContext>,
-    cached: Mutex<Option<(KeyId, Arc<SessionKey>)>>,
-}
-
-impl Sessions {
-    pub(crate) fn new(context: Arc<ServerContext>) -> Self {
-        Self { context, cached: Mutex::default() }
-    }
-
-    pub(crate) fn key(&self) -> Result<Arc<SessionKey>, Failure> {
-        let unavailable = |reason: &dyn std::fmt::Display| {
-            let message = format!("this server has no session key yet ({reason}); retry, or use another server");
-            Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
-        };
-        let applied = self.context.replica.state();
-        let root = applied.state.roots().server().active().ok_or_else(|| unavailable(&"it is not initialized"))?;
-
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, key)) = cached.as_ref().filter(|(id, _)| *id == root.material.id) {
-            return Ok(key.clone());
-        }
-
-        let secret = self.context.builtin.derive_secret(root, "carrack web UI session key");
-        let key = SessionKey::new(&secret.map_err(|error| unavailable(&error))?);
-        let key = Arc::new(key.ok_or_else(|| unavailable(&"the derived key has the wrong length"))?);
-        *cached = Some((root.material.id, key.clone()));
-        Ok(key)
+    fn open(&self, kind: &[u8], text: &str) -> Option<(TextNonce, Uuid, Vec<u8>)> {
+        let unsealed = self.0.open(kind, text)?;
+        let (token, rest) = unsealed.plaintext.split_first_chunk()?;
+        Some((unsealed.nonce, Uuid::from_bytes(*token), rest.to_vec()))
     }
 }
 
@@ -120,14 +143,43 @@ impl Sessions {
 mod tests {
     use super::*;
 
+    fn session_key(byte: u8) -> SessionKey {
+        SessionKey(Arc::new(TextKey::new(&[byte; 32]).unwrap()))
+    }
+
+    #[test]
+    fn cookie_of_a_supplied_token_keeps_its_released_format() {
+        let cookie = session_key(1).seal_cookie(Uuid::from_u128(7), &TokenSource::User, [9; 12], Timestamp::EPOCH);
+        assert_eq!(cookie, "CQkJCQkJCQkJCQkJxA8nzs4wBsF_VEpPrt2FEJnHfvo2DBrmo6g3fKOd-rTUeDdc_ICUlQ");
+    }
+
+    #[test]
+    fn pending_sign_in_expires_and_is_not_a_session() {
+        let key = session_key(1);
+        let pending = PendingSignIn {
+            method: "company".into(),
+            client_nonce: "nonce".into(),
+            state_hash: "hash".into(),
+            next: "/ui/".into(),
+            is_https: true,
+            replaced_token: Some(Uuid::from_u128(7)),
+            expires_at: Timestamp(1000),
+        };
+
+        let cookie = key.seal_pending_sign_in(&pending, [9; 12]).unwrap();
+        assert!(key.open_pending_sign_in(&cookie, Timestamp(999)).is_some());
+        assert!(key.open_pending_sign_in(&cookie, Timestamp(1000)).is_none());
+        assert!(key.open_cookie(&cookie, Timestamp(999)).is_none());
+    }
+
     #[test]
     fn cookie_is_rejected_if_modified_expired_or_sealed_with_another_key() {
-        let [key, other] = [1, 2].map(|byte| SessionKey::new(&[byte; 32]).unwrap());
+        let [key, other] = [1, 2].map(session_key);
         let token = Uuid::from_u128(7);
         let start = Timestamp(1000);
         let end = Timestamp(1000).plus(SESSION_TTL);
 
-        let cookie = key.seal_cookie(token, [9; NONCE_LEN], start);
+        let cookie = key.seal_cookie(token, &TokenSource::User, [9; 12], start);
         assert_eq!(key.open_cookie(&cookie, start).map(|session| session.token), Some(token));
         assert!(key.open_cookie(&cookie, end).is_none() && other.open_cookie(&cookie, start).is_none());
 

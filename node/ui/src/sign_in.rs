@@ -1,17 +1,17 @@
-//! Signing in with a token or a one-time link, and signing out.
+//! Signing in with a token, a one-time link or an OpenID provider, and signing out.
 
-use std::time::Duration;
+pub(crate) mod oidc;
 
 use axum::{
     Json,
     http::{Method, StatusCode, header},
-    response::{AppendHeaders, IntoResponse, Redirect, Response},
+    response::{IntoResponse, Redirect, Response},
 };
 use carrack_client::{
     cluster::{SignInRequest, UiLink},
-    endpoints::{CREATE_SIGN_IN_LINK, SIGN_IN},
+    endpoints::{CREATE_SIGN_IN_LINK, LIST_OIDC_METHODS, LOG_OUT, SIGN_IN},
 };
-use carrack_server::{audit::trail::new_request_id, service::parse_uuid};
+use carrack_server::{audit::trail::new_request_id, sealed_text::TextNonce, service::parse_uuid};
 use serde_json::json;
 use uuid::Uuid;
 
@@ -19,7 +19,8 @@ use crate::{
     LINK_PATH, Ui,
     api::{Api, Failure},
     browser::{BrowserRequest, url},
-    session::{Link, SESSION_TTL},
+    cookie::Cookie,
+    session::{Link, SessionKey, TokenSource},
     templates,
     visit::Visit,
 };
@@ -27,26 +28,21 @@ use crate::{
 const HOME: &str = "/ui/";
 const FORM: &str = "/ui/sign-in";
 
-/// Browsers share cookies between the ports of a host, so each datacenter and listener has its own.
-pub(crate) fn cookie_name(ui: &Ui) -> String {
-    let prefix = if ui.is_tls { "__Secure-" } else { "" };
-    format!("{prefix}carrack-{}", ui.context.identity.datacenter)
-}
-
-fn set_cookie(ui: &Ui, request: &BrowserRequest, value: &str, ttl: Duration, page: impl IntoResponse) -> Response {
-    let is_https = ui.is_tls || request.header("origin").is_some_and(|origin| origin.starts_with("https:"));
-    let name = cookie_name(ui);
-    let seconds = ttl.as_secs();
-    let secure = if is_https { "; Secure" } else { "" };
-
-    let cookie = format!("{name}={value}; Path=/ui; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
-    (AppendHeaders([(header::SET_COOKIE, cookie)]), page).into_response()
+fn random_nonce(ui: &Ui) -> TextNonce {
+    new_request_id(&*ui.context.entropy).0
 }
 
 fn start_session(ui: &Ui, request: &BrowserRequest, token: Uuid, page: impl IntoResponse) -> Result<Response, Failure> {
-    let nonce = new_request_id(&*ui.context.entropy).0;
     let now = ui.context.replica.cluster_time();
-    Ok(set_cookie(ui, request, &ui.sessions.key()?.seal_cookie(token, nonce, now), SESSION_TTL, page))
+    let sealed = SessionKey::current(ui)?.seal_cookie(token, &TokenSource::User, random_nonce(ui), now);
+    Ok((Cookie::SESSION.set(ui, request.is_https(ui), &sealed), page).into_response())
+}
+
+/// Returns the page to open after signing in, which is never on another site.
+fn next_page(request: &BrowserRequest) -> &str {
+    let next = request.field("next");
+    let is_own_page = next.starts_with(HOME) && next.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_own_page { next } else { HOME }
 }
 
 /// Sends a visitor without a session to the form, which then returns to the requested page.
@@ -55,14 +51,27 @@ pub(crate) fn redirect(ui: &Ui, request: &BrowserRequest) -> Response {
     let next = page.map_or("", |page| page.as_str());
     let next = if next.len() > HOME.len() { next } else { "" };
 
-    let has_ended = if request.session_cookies(ui).next().is_some() { "true" } else { "" };
+    let has_ended = if request.cookies(Cookie::SESSION.name(ui)).next().is_some() { "true" } else { "" };
     Redirect::to(&url(FORM, [("next", next), ("ended", has_ended)])).into_response()
 }
 
-pub(crate) fn form(ui: &Ui, request: &BrowserRequest, failure: Option<Failure>) -> Response {
-    let datacenter = ui.context.identity.datacenter.as_str();
-    let error = failure.as_ref().map(|failure| &failure.message);
-    let values = json!({ "datacenter": datacenter, "next": request.field("next"), "has_ended": request.field("ended"), "error": error });
+pub(crate) async fn form(ui: &Ui, request: &BrowserRequest, failure: Option<Failure>) -> Response {
+    form_returning_to(ui, request, request.field("next"), failure).await
+}
+
+async fn form_returning_to(ui: &Ui, request: &BrowserRequest, next: &str, failure: Option<Failure>) -> Response {
+    let mut values = json!({
+        "datacenter": ui.context.identity.datacenter.as_str(),
+        "next": next,
+        "has_ended": request.field("ended"),
+        "error": failure.as_ref().map(|failure| &failure.message),
+    });
+
+    // Signing in with a token must work even if this list is unavailable.
+    match Api::anonymous(ui, request).get(&LIST_OIDC_METHODS, &[]).await {
+        Ok(list) => values["methods"] = json!(list.methods),
+        Err(failure) => values["methods_error"] = json!(failure.message),
+    }
 
     match templates::render("sign_in.html", &values) {
         Ok(page) => (failure.map_or(StatusCode::OK, |failure| failure.status), page).into_response(),
@@ -72,7 +81,7 @@ pub(crate) fn form(ui: &Ui, request: &BrowserRequest, failure: Option<Failure>) 
 
 pub(crate) async fn submit(ui: &Ui, request: &BrowserRequest) -> Result<Response, Failure> {
     let Some(token) = parse_uuid(request.field("token")) else {
-        return Ok(form(ui, request, Some(Failure::forbidden("this is not a token; enter its SecretID, a UUID"))));
+        return Ok(form(ui, request, Some(Failure::forbidden("this is not a token; enter its SecretID, a UUID"))).await);
     };
 
     if let Err(mut failure) = Api::new(ui, request, token).call(SIGN_IN.request()).await {
@@ -80,12 +89,10 @@ pub(crate) async fn submit(ui: &Ui, request: &BrowserRequest) -> Result<Response
             failure.message =
                 format!("this token is not valid here; enter a SecretID, not an AccessorID ({})", failure.message);
         }
-        return Ok(form(ui, request, Some(failure)));
+        return Ok(form(ui, request, Some(failure)).await);
     }
 
-    let is_own_page = |next: &&str| next.starts_with(HOME) && next.bytes().all(|byte| byte.is_ascii_graphic());
-    let next = Some(request.field("next")).filter(is_own_page).unwrap_or(HOME);
-    start_session(ui, request, token, Redirect::to(next))
+    start_session(ui, request, token, Redirect::to(next_page(request)))
 }
 
 /// Responds to `carrack ui`, so errors are plain text as in the API.
@@ -97,7 +104,8 @@ pub(crate) async fn create_link(ui: &Ui, request: &BrowserRequest) -> Response {
 
         let created = Api::new(ui, request, token).call(CREATE_SIGN_IN_LINK.request()).await?;
         let id = created.id.parse().map_err(Failure::internal)?;
-        let sealed = ui.sessions.key()?.seal_link(&Link { token, id, server: ui.context.identity.name.to_string() });
+        let sealed =
+            SessionKey::current(ui)?.seal_link(&Link { token, id, server: ui.context.identity.name.to_string() });
         Ok(Json(UiLink { path: url(LINK_PATH, [("code", &*sealed)]), expires_at: created.expires_at }))
     };
 
@@ -105,14 +113,14 @@ pub(crate) async fn create_link(ui: &Ui, request: &BrowserRequest) -> Response {
 }
 
 pub(crate) async fn follow_link(ui: &Ui, request: &BrowserRequest) -> Result<Response, Failure> {
-    let Some(link) = ui.sessions.key()?.open_link(request.field("code")) else {
+    let Some(link) = SessionKey::current(ui)?.open_link(request.field("code")) else {
         let reason = "this sign-in link is incomplete, or belongs to another datacenter; `carrack ui` prints a new one";
-        return Ok(form(ui, request, Some(Failure::forbidden(reason))));
+        return Ok(form(ui, request, Some(Failure::forbidden(reason))).await);
     };
 
     let sign_in = SIGN_IN.with_body(&SignInRequest { link: Some(link.id.to_string()) }).query("server", &link.server);
     if let Err(failure) = Api::new(ui, request, link.token).call(sign_in).await {
-        return Ok(form(ui, request, Some(failure)));
+        return Ok(form(ui, request, Some(failure)).await);
     }
 
     // After a click on another site, a browser omits a SameSite=Strict cookie from a redirect, but not from a refresh.
@@ -122,6 +130,30 @@ pub(crate) async fn follow_link(ui: &Ui, request: &BrowserRequest) -> Result<Res
     start_session(ui, request, link.token, Redirect::to(HOME))
 }
 
-pub(crate) fn sign_out(visit: &Visit<'_>) -> Response {
-    set_cookie(visit.ui, visit.request, "", Duration::ZERO, Redirect::to(FORM))
+/// Removes the cookie even if the token cannot be deleted, because the user may be leaving a shared computer.
+pub(crate) async fn sign_out(visit: &Visit<'_>) -> Response {
+    let deletion = match visit.token_source {
+        TokenSource::User => Ok(()),
+        TokenSource::Oidc { .. } => delete_token(&visit.api).await,
+    };
+
+    let page = match deletion {
+        Ok(()) => Redirect::to(FORM).into_response(),
+        Err(failure) => form(visit.ui, visit.request, Some(failure)).await,
+    };
+    (Cookie::SESSION.clear(visit.ui, visit.request.is_https(visit.ui)), page).into_response()
+}
+
+/// Deletes the token that an OIDC sign-in created. A token that is already invalid counts as deleted.
+async fn delete_token(api: &Api<'_>) -> Result<(), Failure> {
+    match api.call(LOG_OUT.request()).await {
+        Ok(_) | Err(Failure { status: StatusCode::FORBIDDEN, .. }) => Ok(()),
+        Err(Failure { status, message }) => {
+            let message = format!(
+                "this browser has left its previous session, but the session's token could not be deleted ({message}); \
+                 the token stays valid until it expires or an administrator deletes it"
+            );
+            Err(Failure::new(status, message))
+        }
+    }
 }

@@ -19,28 +19,39 @@ use serde_json::json;
 use crate::{api::Failure, browser};
 
 macro_rules! sources {
-    ($($name:literal),+) => { [$(($name, include_str!(concat!("../templates/", $name)))),+] };
+    ($($name:literal),+) => { &[$(($name, include_str!(concat!("../templates/", $name)))),+] };
 }
 
-const SOURCES: [(&str, &str); 19] = sources![
+const SOURCES: &[(&str, &str)] = sources![
     "access.html",
+    "access_parts.html",
+    "acme.html",
     "agents.html",
     "audit.html",
     "base.html",
     "certificate.html",
     "certificates.html",
+    "choose_namespace.html",
     "confirm.html",
+    "denials.html",
     "document.html",
     "edit_intention.html",
     "explain.html",
     "failure.html",
     "intentions.html",
+    "new_token.html",
     "overview.html",
     "parts.html",
     "plain_failure.html",
     "policy.html",
+    "revocations.html",
     "rotation.html",
+    "search.html",
+    "secret.html",
+    "service.html",
+    "services.html",
     "sign_in.html",
+    "signed_in.html",
     "trust.html"
 ];
 
@@ -60,7 +71,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     templates.add_filter("printable", |text: String| single_line(&text));
     templates.add_function("url", url);
 
-    for (name, source) in SOURCES {
+    for &(name, source) in SOURCES {
         templates.add_template(name, source).expect("a test compiles every template");
     }
     templates
@@ -172,7 +183,7 @@ mod tests {
     #[test]
     fn templates_compile_keep_escaping_and_comply_with_the_content_security_policy() {
         assert_eq!(TEMPLATES.templates().count(), SOURCES.len());
-        for (name, source) in SOURCES {
+        for &(name, source) in SOURCES {
             let source = source.replace(' ', "");
             for forbidden in ["|safe", "autoescape", "style=", "<style", "<script>", "onclick", "://"] {
                 assert!(!source.contains(forbidden), "{name} has {forbidden}");
@@ -190,16 +201,43 @@ mod tests {
                 &LIST_AUTH_METHODS.operation,
                 &LIST_BINDING_RULES.operation,
             ],
+            "access_parts.html" => &[&LIST_TOKENS.operation],
+            "acme.html" => &[&LIST_ACME_CREDENTIALS.operation],
             "agents.html" => &[&LIST_AGENTS.operation],
             "certificate.html" => {
                 &[&LIST_LEAVES.operation, &READ_ISSUANCE_LOG.operation, &READ_CRL_ENFORCEMENT.operation]
             }
             "certificates.html" | "rotation.html" => &[&LIST_LEAVES.operation, &READ_CA_STATUS.operation],
-            "confirm.html" => &[&LIST_LEAVES.operation, &READ_CA_STATUS.operation, &PLAN_ROTATION.operation],
+            "confirm.html" => &[
+                &LIST_LEAVES.operation,
+                &READ_CA_STATUS.operation,
+                &PLAN_ROTATION.operation,
+                &LIST_TOKENS.operation,
+                &LIST_ACME_CREDENTIALS.operation,
+            ],
+            "denials.html" => &[&LIST_EDGES.operation],
             "explain.html" | "intentions.html" => &[&EXPLAIN_INTENTION.operation, &LIST_EDGES.operation],
+            "new_token.html" => &[&LIST_POLICIES.operation],
             "overview.html" => &[&READ_STATUS.operation],
             "parts.html" => &[&LIST_LEAVES.operation, &LIST_INTENTIONS.operation],
             "policy.html" => &[&READ_POLICY.operation],
+            "revocations.html" => &[
+                &LIST_LEAVES.operation,
+                &LIST_REVOCATIONS.operation,
+                &READ_REVOCATION.operation,
+                &LIST_REVOKED_ISSUERS.operation,
+                &READ_CRL_ENFORCEMENT.operation,
+            ],
+            "search.html" => &[&LIST_LEAVES.operation, &READ_REVOCATION.operation],
+            "secret.html" => &[&CREATE_TOKEN.operation, &CREATE_ACME_CREDENTIAL.operation],
+            "service.html" => &[
+                &LIST_SERVICE_INSTANCES.operation,
+                &LIST_LEAVES.operation,
+                &LIST_SERVICE_NAMES.operation,
+                &EXPLAIN_INTENTION.operation,
+            ],
+            "services.html" => &[&LIST_SERVICES.operation],
+            "sign_in.html" => &[&LIST_OIDC_METHODS.operation],
             "trust.html" => &[&READ_CA_STATUS.operation, &READ_STATUS.operation, &LIST_BUNDLES.operation],
             _ => &[],
         };
@@ -222,7 +260,7 @@ mod tests {
         let pattern = |text| Regex::new(text).unwrap();
         let block = pattern(r"(?s)\{\{.*?\}\}|\{%.*?%\}");
         let field =
-            pattern(r#"(?:attribute=|attr\()"(\w+)"|"[^"]*"|'[^']*'|(?:query|loop|parts)\.\w+|\.([A-Za-z]\w*)"#);
+            pattern(r#"(?:attribute=|attr\()"(\w+)"|"[^"]*"|'[^']*'|(?:query|loop|parts|access)\.\w+|\.([A-Za-z]\w*)"#);
 
         let schemas = schemas(name);
         let code = rust_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
@@ -246,7 +284,7 @@ mod tests {
 
     #[test]
     fn every_field_that_a_template_reads_is_defined() {
-        for (name, source) in SOURCES {
+        for &(name, source) in SOURCES {
             assert_eq!(undefined_fields(name, source), [""; 0], "{name}");
         }
 

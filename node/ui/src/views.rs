@@ -4,10 +4,14 @@ pub(crate) mod access;
 pub(crate) mod agents;
 pub(crate) mod audit;
 pub(crate) mod certificates;
+pub(crate) mod credentials;
 mod datacenters;
 pub(crate) mod intentions;
 pub(crate) mod overview;
+pub(crate) mod revocations;
 pub(crate) mod rotation;
+pub(crate) mod search;
+pub(crate) mod services;
 pub(crate) mod trust;
 
 use serde_json::{Value, json};

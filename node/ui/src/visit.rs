@@ -16,6 +16,7 @@ use crate::{
     Ui,
     api::{Api, Failure, permission},
     browser::BrowserRequest,
+    session::TokenSource,
     templates,
 };
 
@@ -25,12 +26,13 @@ pub(crate) struct Visit<'a> {
     pub(crate) api: Api<'a>,
     /// The user's token, without its secret.
     pub(crate) token: TokenEntry,
+    pub(crate) token_source: TokenSource,
     /// These permissions only select what a page offers. The API checks every request itself.
     pub(crate) may_operate: bool,
     pub(crate) may_inspect: bool,
     pub(crate) may_audit: bool,
     /// Whether the token may read the ACLs of any namespace, and of `default`, which also has the auth methods.
-    may_read_acls: bool,
+    pub(crate) may_read_acls: bool,
     may_read_logins: bool,
     csrf_token: String,
 }
@@ -47,10 +49,8 @@ impl<'a> Visit<'a> {
         }
 
         let api = Api::new(ui, request, session.token);
-        let token = match api.get(&READ_OWN_TOKEN, &[]).await {
-            Err(Failure { status: StatusCode::FORBIDDEN, .. }) => return Ok(None),
-            token => token?,
-        };
+        let follows_write = request.fields.contains_key("done");
+        let Some(token) = read_own_token(&api, follows_write).await? else { return Ok(None) };
 
         let checks = [("operator", "write"), ("operator", "read"), ("audit", "read"), ("acl", "read")];
         let allowed = api.check(checks.map(|(resource, access)| permission(resource, access, None)).into());
@@ -63,6 +63,7 @@ impl<'a> Visit<'a> {
             request,
             api,
             token,
+            token_source: session.source,
             may_operate,
             may_inspect,
             may_audit,
@@ -75,6 +76,14 @@ impl<'a> Visit<'a> {
     /// Returns the token's namespace. As in the CLI, a name without a namespace belongs to it.
     pub(crate) fn namespace(&self) -> &str {
         self.token.tenancy.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE)
+    }
+
+    /// Returns the namespaces to which the person can switch by signing in again.
+    fn other_namespaces(&self) -> Vec<&String> {
+        match &self.token_source {
+            TokenSource::User => Vec::new(),
+            TokenSource::Oidc { namespaces } => namespaces.iter().filter(|name| *name != self.namespace()).collect(),
+        }
     }
 
     pub(crate) fn field(&self, name: &str) -> &str {
@@ -95,6 +104,9 @@ impl<'a> Visit<'a> {
         values["user"] = json!({
             "accessor": self.token.accessor_id,
             "description": self.token.description,
+            "name": self.token.person.as_ref().map(|person| &person.name),
+            "auth_method": self.token.auth_method,
+            "other_namespaces": self.other_namespaces(),
             "may_operate": self.may_operate,
             "namespace": self.namespace(),
             "may_inspect": self.may_inspect,
@@ -117,6 +129,27 @@ impl<'a> Visit<'a> {
         let mut response = self.render("failure.html", values).unwrap_or_else(|error| templates::failure_page(&error));
         *response.status_mut() = failure.status;
         response
+    }
+}
+
+/// Returns `None` if the token was deleted or has expired.
+///
+/// Behind a load balancer, this server may not have applied the sign-in or the write that another server just handled.
+/// In both cases, a consistent read makes it catch up before the page reads the local state.
+async fn read_own_token(api: &Api<'_>, follows_write: bool) -> Result<Option<TokenEntry>, Failure> {
+    let local = match api.get(&READ_OWN_TOKEN, &[]).await {
+        Err(Failure { status: StatusCode::FORBIDDEN, .. }) => None,
+        token => Some(token?),
+    };
+    if local.is_some() && !follows_write {
+        return Ok(local);
+    }
+
+    match api.read_consistent(READ_OWN_TOKEN.request()).await {
+        Ok(token) => Ok(Some(token)),
+        Err(Failure { status: StatusCode::FORBIDDEN, .. }) => Ok(None),
+        // Without a quorum, the local state decides, so that the user still gets the page or the sign-in form.
+        Err(_) => Ok(local),
     }
 }
 
