@@ -1,10 +1,20 @@
 //! The web UI in Chromium. `CARRACK_SCREENSHOTS=DIR` saves a screenshot of every view, at two window widths and in the
 //! light and dark themes.
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
-use carrack_tests::{agent::Agent, cluster::Cluster, foreign::Node, load::csr, wan::Wan};
-use serde_json::json;
+use carrack_tests::{
+    agent::Agent, cluster::Cluster, foreign::Node, load::csr, oidc::NpmProvider, round_robin::RoundRobinProxy, wan::Wan,
+};
+use serde_json::{Value, json};
+
+use crate::isolation;
+
+/// Runs a script from its file, so that it can load `browser.js`. Cargo runs tests in the package's directory.
+fn run_scenario(node: &Node, script: &str, setup: &Value) {
+    let path = fs::canonicalize(format!("foreign/web_ui/{script}")).expect("failed to find the script");
+    node.run(&format!("require({})", json!(path)), &[&setup.to_string()]).unwrap_or_else(|error| panic!("{error:#}"));
+}
 
 #[test]
 #[ignore = "run by .ci/full slow"]
@@ -28,5 +38,35 @@ fn an_operator_works_with_every_view_in_chromium() {
         "token": primary.token,
         "csr": csr(&primary, "batch"),
     });
-    node.run(include_str!("web_ui.js"), &[&setup.to_string()]).unwrap_or_else(|error| panic!("{error:#}"));
+    run_scenario(&node, "operator.js", &setup);
+}
+
+#[test]
+#[ignore = "run by .ci/full slow"]
+fn a_person_signs_in_behind_a_load_balancer_and_allows_a_denied_connection_in_chromium() {
+    let node = Node::with_clients().expect("failed to install the third-party clients");
+
+    isolation::on_loopback(|| {
+        let cluster = Cluster::form(3);
+        let mut agent = Agent::new("host-1", &isolation::directory());
+        agent.start(Some(&cluster.agent_token("host-1")));
+        agent.wait_until_ready();
+
+        let proxy = RoundRobinProxy::start(&cluster.servers);
+        let proxy_url = format!("http://{}", proxy.address);
+        let groups = json!({ "alice": ["shop", "lab"] });
+        let provider = NpmProvider::start(&node, &format!("{proxy_url}/ui/oidc/callback"), &groups)
+            .expect("failed to start oidc-provider");
+
+        let servers = cluster.servers.iter().map(|server| json!({ "url": format!("http://{}", server.http) }));
+        let setup = json!({
+            "servers": Vec::from_iter(servers),
+            "proxy": proxy_url,
+            "agent": format!("http://{}", agent.http),
+            "token": cluster.token,
+            "issuer": provider.issuer,
+            "method": provider.method("sso"),
+        });
+        run_scenario(&node, "self_service.js", &setup);
+    });
 }

@@ -1,28 +1,12 @@
-// Drives the web UI in Debian's Chromium. The argument describes the running datacenters; see web_ui.rs.
+// An operator signs in with a token, and works with the views of two datacenters.
 const assert = require("node:assert/strict");
 const { readFileSync } = require("node:fs");
-const axe = require("axe-core");
-const { chromium } = require("playwright-core");
+const { api, click, confirm, inspect, open, runSteps, see, setup, until } = require("./browser.js");
 
-const setup = JSON.parse(process.argv.at(-1));
 const MARKUP = `<img src=x onerror="window.injected=1"><script>window.injected=1</script> & "quotes"`;
-const PATIENCE_MS = 180_000;
 const CERTIFICATES = 10_000;
 const SERVICES = ["api", "billing", "checkout", "db", "search", "web"];
-const screenshots = process.env.CARRACK_SCREENSHOTS;
-
-async function api(method, path, body, base = setup.servers[0].url) {
-  const response = await fetch(base + path, { method, headers: { "X-Consul-Token": setup.token }, body: body && JSON.stringify(body) });
-  const text = await response.text();
-  assert.equal(response.status, 200, `${path}: ${text}`);
-  return JSON.parse(text);
-}
-
-async function until(what, check) {
-  for (const deadline = Date.now() + PATIENCE_MS; !(await check()); await new Promise((resolve) => setTimeout(resolve, 200))) {
-    assert.ok(Date.now() < deadline, `timed out waiting for ${what}`);
-  }
-}
+const base = setup.servers[0].url;
 
 const leaves = {};
 async function isAuthorized(source, destination) {
@@ -46,32 +30,7 @@ async function createMesh() {
   await api("PUT", "/v1/acl/token", { Description: "Checkout deployment", ServiceIdentities: [{ ServiceName: "checkout" }] });
 }
 
-/** Checks the open page at both widths and in both themes. */
-async function inspect(page, name) {
-  await page.evaluate(axe.source);
-  for (const [width, colorScheme] of [[360, "dark"], [360, "light"], [1600, "dark"], [1600, "light"]]) {
-    await page.setViewportSize({ width, height: 900 });
-    await page.emulateMedia({ colorScheme });
-    if (screenshots) await page.screenshot({ path: `${screenshots}/${name}-${width}-${colorScheme}.png`, fullPage: true, caret: "initial", animations: "disabled" });
-    const { violations } = await page.evaluate(() => window.axe.run({ preload: false, resultTypes: ["violations"] }));
-    const serious = violations.filter(({ impact }) => ["serious", "critical"].includes(impact));
-    assert.deepEqual(serious.map(({ id, nodes }) => `${name} ${width} ${colorScheme}: ${id} in ${nodes[0].html}`), []);
-    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, `${name} overflows`);
-  }
-  assert.equal(await page.evaluate(() => window.injected), undefined);
-}
-
-const click = (page, role, name) => page.getByRole(role, { name, exact: true }).click();
-const open = (page, name) => page.getByRole("navigation", { name: "Views" }).getByRole("link", { name }).click();
-const see = (page, text) => page.getByText(text).filter({ visible: true }).first().waitFor();
-
-async function confirm(page, button, command) {
-  await see(page, command);
-  await click(page, "button", button);
-  await page.locator(".toast").waitFor({ state: "attached" });
-}
-
-async function signIn(page, base) {
+async function signIn(page) {
   await page.goto(`${base}/ui/trust`);
   await inspect(page, "sign-in");
   await page.getByLabel("ACL token").focus();
@@ -230,23 +189,7 @@ async function watchFailures(page, errors) {
 
 async function main() {
   await createMesh();
-  // Chromium's own services must not reach the network, and its sandbox does not work as root.
-  const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*"] });
-  const page = await (await browser.newContext({ permissions: ["clipboard-read", "clipboard-write"] })).newPage();
-  const [base, errors] = [setup.servers[0].url, []];
-  page.setDefaultTimeout(PATIENCE_MS);
-  page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
-  page.on("pageerror", (error) => errors.push(String(error)));
-  page.on("request", (request) => request.url().startsWith(`${base}/ui`) || errors.push(`a request to ${request.url()}`));
-  try {
-    await signIn(page, base);
-    for (const step of [followRotation, editIntentions, findCertificate, readAccessAndAudit, watchFailures]) await step(page, errors);
-  } catch (error) {
-    console.error(page.url(), await page.locator("body").innerText(), errors);
-    throw error;
-  } finally {
-    await browser.close();
-  }
+  await runSteps([`${base}/ui`], [signIn, followRotation, editIntentions, findCertificate, readAccessAndAudit, watchFailures]);
 }
 
 void main();
