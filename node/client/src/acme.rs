@@ -16,6 +16,10 @@ pub struct AcmeCredentialRequest {
     /// Adds the service's common name to every certificate, even if the CSR lacks it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub include_common_name: bool,
+    /// A random UUID that makes a retry safe. While the credential exists, another request with the same key and
+    /// service fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency_key: Option<String>,
 }
 
 /// A credential for external account binding (EAB).

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
-    Command, State,
+    Command, Rejection, State,
+    acl::AccessorId,
     acme::{AcmeCommand, AcmeCredential, AcmeExtension, NewCredential},
     levels::{ACME, ACME_EXTENSIONS},
     root::SealedKey,
@@ -18,6 +20,7 @@ use carrack_client::{
 };
 use carrack_integrations::provider::SealRecipients;
 use carrack_ports::error_chain::format_chain;
+use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use super::{ServiceError, Session, acl::tokens::TokenDraft, parse_namespace, random_uuid};
@@ -39,18 +42,34 @@ pub fn entry(credential: &AcmeCredential, state: &State) -> AcmeCredentialEntry 
     }
 }
 
+/// Derives an ID from an idempotency key. The hash keeps a client from choosing the ID of a deleted credential in
+/// another `scope`, which still identifies that credential's certificates.
+pub fn idempotent_id(scope: &str, idempotency_key: Uuid) -> Uuid {
+    let hash = digest(&SHA256, &[idempotency_key.as_bytes(), scope.as_bytes()].concat());
+    let bytes = hash.as_ref().first_chunk().expect("a SHA-256 hash is longer than a UUID");
+    uuid::Builder::from_random_bytes(*bytes).into_uuid()
+}
+
 /// Creates a credential and its local token. The token's secret is discarded, so only ACME can use the token.
 pub async fn create(
     session: &dyn Session,
     service: Name,
     description: Option<String>,
     includes_common_name: bool,
+    idempotency_key: Option<Uuid>,
 ) -> Result<NewAcmeCredential, ServiceError> {
     let server = session.server();
     let view = session.committed_view().await?;
     let state = view.state();
     let namespace = parse_namespace(service.namespace())?;
     state.cluster().require(if includes_common_name { ACME_EXTENSIONS } else { ACME })?;
+
+    // The state machine refuses a concurrent duplicate.
+    let key_id = idempotency_key.map_or_else(|| random_uuid(server), |key| idempotent_id(service.as_str(), key));
+    if state.access().acme().credential(AccessorId(key_id)).is_some() {
+        let what = format!("the ACME credential {key_id} with this IdempotencyKey");
+        return Err(Rejection::AlreadyExists { what }.into());
+    }
 
     let draft = TokenDraft::new(TokenRequest {
         description: description.unwrap_or_else(|| format!("ACME credential of {service}")),
@@ -61,7 +80,7 @@ pub async fn create(
         local: Some(true),
         ..TokenRequest::default()
     })?;
-    let token = draft.into_new(state, &namespace, random_uuid(server), &random_uuid(server), session.now())?;
+    let token = draft.into_new(state, &namespace, key_id, &random_uuid(server), session.now())?;
 
     let mut credential = AcmeCredential { id: token.accessor, service, salt: [0; 32], is_exposed: false };
     server.entropy.fill(&mut credential.salt);

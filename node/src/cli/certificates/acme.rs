@@ -59,6 +59,7 @@ impl AcmeCommand {
                     service: Some(service.to_string()),
                     description: description.clone(),
                     include_common_name: *include_common_name,
+                    idempotency_key: None,
                 };
                 create(&body, client, output).await
             }

@@ -30,10 +30,12 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AcmeCredentialEnt
 pub(crate) async fn create(request: RequestContext, body: AcmeCredentialRequest) -> Reply<NewAcmeCredential> {
     let missing = || HttpError::BadRequest("Service is missing: set it to the name of a service".into());
     let service = parse_service("Service", &body.service.ok_or_else(missing)?, &request.namespace()?)?;
+    let idempotency_key = body.idempotency_key.map(|key| parse_id("IdempotencyKey", &key)).transpose()?;
 
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::AclWrite(&parse_namespace(service.namespace())?), view.state())?;
-    let credential = acme::create(&request, service, body.description, body.include_common_name).await?;
+    let credential =
+        acme::create(&request, service, body.description, body.include_common_name, idempotency_key).await?;
     Ok(request.json(&credential)?.with_no_store())
 }
 
