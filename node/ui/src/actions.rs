@@ -1,6 +1,8 @@
 //! The changes that the UI offers. `GET` shows an action's consequences and CLI command, and `POST` sends it to the
 //! API.
 
+mod credentials;
+
 use axum::{
     body::Body,
     http::{self, Method, StatusCode},
@@ -19,6 +21,7 @@ use carrack_client::{
 use carrack_server::service::pattern_warnings;
 use serde_json::json;
 
+use self::credentials::CredentialKind;
 use crate::{
     api::{Failure, encode},
     browser::url,
@@ -91,6 +94,10 @@ impl Action {
                 (encode(REVOKE_LEAF.with_body(&body), &[])?, command, page)
             }
             "save-intention" | "delete-intention" => return Self::intention(visit, name == "save-intention"),
+            "create-token" => return credentials::token_creation(visit),
+            "create-acme-credential" => return credentials::acme_creation(visit),
+            "delete-token" => return credentials::deletion(visit, CredentialKind::Token),
+            "delete-acme-credential" => return credentials::deletion(visit, CredentialKind::Acme),
             _ => return Err(Failure::new(StatusCode::NOT_FOUND, "the web UI has no such action")),
         };
 
@@ -99,7 +106,7 @@ impl Action {
 
     fn intention(visit: &Visit<'_>, is_saved: bool) -> Result<Self, Failure> {
         let query @ [(_, source), (_, destination), (_, namespace)] = intentions::pair(visit);
-        let page = "/ui/intentions".into();
+        let page = intentions::return_page(visit);
         let command = Command::new(if is_saved { "intention create" } else { "intention delete" });
         // The terminal may have a token of another namespace.
         let namespace = if namespace == DEFAULT_NAMESPACE { "" } else { namespace };
@@ -141,7 +148,12 @@ fn root_key_warning(visit: &Visit<'_>) -> Option<Warning> {
 pub(crate) async fn handle(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
     // A form that may be too long for a URL requests its confirmation with POST.
     let is_confirmed = visit.request.method() == Method::POST && visit.field("review").is_empty();
-    let result = if is_confirmed { perform(visit, name).await } else { confirm(visit, name).await };
+    let result = match name {
+        "create-token" => credentials::create(visit, name, CredentialKind::Token, is_confirmed).await,
+        "create-acme-credential" => credentials::create(visit, name, CredentialKind::Acme, is_confirmed).await,
+        _ if is_confirmed => perform(visit, name).await,
+        _ => confirm(visit, name).await,
+    };
 
     match result {
         Err(failure) if name == "save-intention" => intentions::edit_after_failure(visit, failure),
@@ -162,6 +174,13 @@ async fn confirm(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
             values["leaf"] = json!(found.leaves.first());
         }
         "halt" | "unhalt" => values["ca"] = json!(api.get(&READ_CA_STATUS, &[]).await?),
+        "create-token" => values["token"] = json!(credentials::token_request(visit)?),
+        "create-acme-credential" => values["service"] = json!(credentials::acme_service(visit)?.as_str()),
+        "delete-token" | "delete-acme-credential" => {
+            let (token, credential) = credentials::deletion_target(visit).await?;
+            values["token"] = json!(token);
+            values["credential"] = json!(credential);
+        }
         _ => values["ca"] = json!(rotation::primary_status(visit).await?.0),
     }
 

@@ -32,6 +32,11 @@ impl Command {
         self
     }
 
+    /// Adds a flag once for each value.
+    pub(crate) fn repeated<'a>(self, name: &'static str, values: impl Iterator<Item = &'a str>) -> Self {
+        values.fold(self, |command, value| command.option(name, value))
+    }
+
     /// Adds a flag that names a file, and supplies the file's content by process substitution.
     pub(crate) fn file(mut self, name: &'static str, content: &str) -> Self {
         self.flags += &format!(" --{name} <(printf %s {})", shell_quote(content));

@@ -1,14 +1,18 @@
-//! Read-only lists of tokens, policies, roles, auth methods and binding rules.
+//! The lists of tokens, policies, roles, auth methods and binding rules.
 
 use axum::{http::StatusCode, response::Response};
+use carrack_authority::acl::AccessorId;
 use carrack_client::endpoints::{
-    LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_POLICIES, LIST_ROLES, LIST_TOKENS, READ_POLICY,
+    LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_NAMESPACES, LIST_POLICIES, LIST_ROLES, LIST_TOKENS, READ_POLICY,
 };
 use carrack_server::service::parse_uuid;
 use serde_json::{json, value::RawValue};
 
 use super::paginate;
-use crate::{api::Failure, visit::Visit};
+use crate::{
+    api::{Failure, permission},
+    visit::Visit,
+};
 
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let api = &visit.api;
@@ -24,13 +28,42 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
         _ => return Err(Failure::new(StatusCode::NOT_FOUND, "the web UI has no such list")),
     };
 
-    // The search covers every field, so it compares the JSON text.
-    let mut rows = serde_json::from_slice::<Vec<&RawValue>>(listed.bytes())?;
-    let search = visit.field("search").to_lowercase();
-    rows.retain(|row| search.is_empty() || row.get().to_lowercase().contains(&search));
-
+    let namespaces = if kind == "tokens" { writable_namespaces(visit).await? } else { Vec::new() };
+    let rows = matching_rows(visit, listed.bytes())?;
     let (rows, pages) = paginate(visit, &rows);
-    visit.render("access.html", json!({ "kind": kind, "rows": rows, "pages": pages }))
+
+    let values = json!({
+        "kind": kind,
+        "rows": rows,
+        "pages": pages,
+        "search": search_text(visit),
+        "writable_namespaces": namespaces,
+        "anonymous_accessor": AccessorId::ANONYMOUS.to_string(),
+    });
+    visit.render("access.html", values)
+}
+
+/// Returns the text that filters a list. `q` is an alias of `search`.
+pub(super) fn search_text<'a>(visit: &'a Visit<'_>) -> &'a str {
+    Some(visit.field("search")).filter(|text| !text.is_empty()).unwrap_or(visit.field("q"))
+}
+
+/// Filters a JSON list. The filter covers every field, so it compares the JSON text.
+pub(super) fn matching_rows<'a>(visit: &Visit<'_>, list: &'a [u8]) -> Result<Vec<&'a RawValue>, Failure> {
+    let mut rows = serde_json::from_slice::<Vec<&RawValue>>(list)?;
+    let search = search_text(visit).to_lowercase();
+    rows.retain(|row| search.is_empty() || row.get().to_lowercase().contains(&search));
+    Ok(rows)
+}
+
+/// Returns the namespaces in which the user may create and delete credentials.
+pub(super) async fn writable_namespaces(visit: &Visit<'_>) -> Result<Vec<String>, Failure> {
+    let namespaces = visit.api.get(&LIST_NAMESPACES, &[]).await?;
+    let checks = Vec::from_iter(namespaces.iter().map(|namespace| permission("acl", "write", Some(&namespace.name))));
+    let allowed = visit.api.check(checks).await?;
+
+    let results = namespaces.into_iter().zip(allowed);
+    Ok(results.filter_map(|(namespace, is_allowed)| is_allowed.then_some(namespace.name)).collect())
 }
 
 pub(crate) async fn policy(visit: &Visit<'_>) -> Result<Response, Failure> {
