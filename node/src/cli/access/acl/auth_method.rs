@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use carrack_authority::login::OIDC;
 use carrack_base::{json_body, keys::public::blocks};
 use carrack_client::{
     Response,
@@ -36,11 +37,11 @@ const REVIEWER_TOKEN_KEYS: [&str; 2] = ["ServiceAccountJWT", "ServiceAccountJWTF
 pub enum MethodCommand {
     /// Create an auth method. An existing method with the same name is replaced, but keeps its namespace rules
     Create {
-        /// Name of the auth method, which workloads specify when they log in
+        /// Name of the auth method, which clients specify when they log in
         #[arg(long)]
         name: String,
         /// Type of the auth method: `kubernetes` verifies service account tokens with the cluster's TokenReview API;
-        /// `jwt` verifies signed JWTs from any platform
+        /// `jwt` verifies signed JWTs from any platform; `oidc` lets people sign in with an identity provider
         #[arg(long = "type", default_value = "jwt")]
         kind: String,
         /// Settings of the auth method
@@ -88,13 +89,23 @@ pub struct MethodArgs {
     /// File with the public keys that verify the platform's JWTs, as PEM or JWKS; can be repeated
     #[arg(long, value_name = "FILE")]
     keys: Vec<PathBuf>,
+    /// File with the client secret of an `oidc` method, which keeps it out of the --config file
+    #[arg(long, value_name = "FILE")]
+    oidc_client_secret_file: Option<PathBuf>,
+    /// Name to show on the web UI's sign-in page
+    #[arg(long, value_name = "TEXT")]
+    display_name: Option<String>,
     /// Human-readable description
     #[arg(long)]
     description: Option<String>,
     /// Lifetime of the tokens created by logins; by default, or with 0s, a token stays valid while its workload keeps
-    /// renewing its certificate
+    /// renewing its certificate. The default for `oidc` is 8h
     #[arg(long, value_name = "DURATION", value_parser = duration_text)]
     max_token_ttl: Option<String>,
+    /// Whether the tokens are valid in this datacenter or in all [default: global for `oidc` in the primary datacenter,
+    /// otherwise local]
+    #[arg(long, value_name = "LOCALITY", value_parser = ["local", "global"])]
+    token_locality: Option<String>,
     /// Assign logins that match SELECTOR to NAMESPACE, such as 'billing=serviceaccount.namespace == billing'; can be
     /// repeated, and the first match wins. Replaces all existing namespace rules
     #[arg(long, value_name = "NAMESPACE[=SELECTOR]", value_parser = parse_namespace_rule)]
@@ -112,12 +123,27 @@ impl MethodArgs {
         if !self.keys.is_empty() {
             config["JWTValidationPubKeys"] = json!(public_keys(&self.keys)?);
         }
+        if let Some(file) = &self.oidc_client_secret_file {
+            config["OIDCClientSecret"] = json!(read_client_secret(file)?);
+        }
         Ok(config)
     }
 
     const fn sets_namespace_rules(&self) -> bool {
         self.no_namespace_rules || !self.namespace_rule.is_empty()
     }
+}
+
+fn read_client_secret(file: &Path) -> Result<String, CliError> {
+    let secret = files::secret_text(file)?;
+
+    // An empty secret would turn the client into a public client.
+    if secret.trim().lines().count() != 1 {
+        let message = format!("the client secret file {} is empty or has several lines", file.display());
+        return Err(CliError::usage(message, "put only the secret in the file"));
+    }
+
+    Ok(secret.trim().into())
 }
 
 fn parse_namespace_rule(text: &str) -> Result<NamespaceRuleEntry, &'static str> {
@@ -242,6 +268,8 @@ async fn create(
         kind: Some(kind.into()),
         description: settings.description.clone().unwrap_or_default(),
         max_token_ttl: settings.max_token_ttl.as_ref().into(),
+        display_name: settings.display_name.clone().unwrap_or_default(),
+        token_locality: settings.token_locality.clone(),
         config: settings.config()?,
         namespace_rules: settings.namespace_rule.clone(),
         ..AuthMethodRequest::default()
@@ -261,8 +289,10 @@ async fn create(
     }
 
     let written = client.send(WRITE_AUTH_METHOD.with_body(&body)).await?;
-    let dropped =
-        existing.as_ref().map(|existing| dropped_settings(existing, settings, &body.config)).unwrap_or_default();
+    let dropped = existing
+        .as_ref()
+        .map(|existing| dropped_settings(existing, &written, settings, &body.config))
+        .unwrap_or_default();
     if !dropped.is_empty() {
         output.note(&format!(
             "replacing the auth method dropped these settings: {}; use `carrack acl auth-method update` to keep the \
@@ -272,23 +302,25 @@ async fn create(
     }
 
     print_method(&written, output)?;
-    if kind == KUBERNETES && existing.is_none() && output.format() == Format::Table {
-        suggest_binding_rule(name, output)
-    } else {
-        Ok(())
+    match kind {
+        _ if existing.is_some() || output.format() == Format::Json => Ok(()),
+        KUBERNETES => suggest_binding_rule(name, output),
+        OIDC => suggest_group_rule(name, output),
+        _ => Ok(()),
     }
 }
 
 async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let config = settings.config()?;
-    let MethodArgs { description, max_token_ttl, .. } = settings;
-    require_change(
-        config != json!({}) || description.is_some() || max_token_ttl.is_some() || settings.sets_namespace_rules(),
-    )?;
+    let MethodArgs { description, display_name, max_token_ttl, token_locality, .. } = settings;
+    let sets_field = [description, display_name, max_token_ttl, token_locality].into_iter().any(Option::is_some);
+    require_change(config != json!({}) || sets_field || settings.sets_namespace_rules())?;
 
     let body = read(name, client).await?.edited(|method| {
         method.config = Some(merge_config(&method.config.take().unwrap_or_default(), &config));
         replace_if_set(&mut method.description, description.as_ref());
+        replace_if_set(&mut method.display_name, display_name.as_ref());
+        method.token_locality = token_locality.clone().or(method.token_locality.take());
         method.max_token_ttl = max_token_ttl.clone().or(method.max_token_ttl.take());
         if settings.sets_namespace_rules() {
             method.namespace_rules.clone_from(&settings.namespace_rule);
@@ -324,11 +356,18 @@ fn merge_config(existing: &Value, changes: &Value) -> Value {
 }
 
 /// Returns the names of the settings that are lost when the auth method `existing` is replaced.
-fn dropped_settings<'a>(existing: &'a MethodEntry, flags: &MethodArgs, config: &Value) -> Vec<&'a str> {
+fn dropped_settings<'a>(
+    existing: &'a MethodEntry,
+    written: &MethodEntry,
+    flags: &MethodArgs,
+    config: &Value,
+) -> Vec<&'a str> {
+    let is_global = |method: &MethodEntry| method.token_locality.as_deref() == Some("global");
     let fields = [
-        (!existing.display_name.is_empty()).then_some("DisplayName"),
+        (!existing.display_name.is_empty() && flags.display_name.is_none()).then_some("DisplayName"),
         (!existing.description.is_empty() && flags.description.is_none()).then_some("Description"),
-        (existing.max_token_ttl.is_some() && flags.max_token_ttl.is_none()).then_some("MaxTokenTTL"),
+        (existing.max_token_ttl != written.max_token_ttl && flags.max_token_ttl.is_none()).then_some("MaxTokenTTL"),
+        (is_global(existing) != is_global(written) && flags.token_locality.is_none()).then_some("TokenLocality"),
     ];
     let dropped =
         existing.config.iter().flat_map(entries).filter(|(key, value)| is_set(value) && !has_key(config, key));
@@ -356,8 +395,10 @@ fn print_method(method: &Response<MethodEntry>, output: &mut Output<'_>) -> Resu
     output.labeled_values([
         LabeledValue::text("Name", &method.name),
         LabeledValue::text("Type", &method.kind),
+        LabeledValue::text("DisplayName", &method.display_name),
         LabeledValue::text("Description", &method.description),
         LabeledValue::new("MaxTokenTTL", method.max_token_ttl.clone()),
+        LabeledValue::new("TokenLocality", method.token_locality.clone()),
         LabeledValue::list("NamespaceRules", rules),
         LabeledValue::list("Config", settings),
         LabeledValue::list(
@@ -377,6 +418,16 @@ fn suggest_binding_rule(method: &str, output: &mut Output<'_>) -> Result<(), Cli
     output.line(&format!(
         "  carrack acl binding-rule create --method {method} --selector 'serviceaccount.namespace == default' \
          --bind-type service --bind-name '${{serviceaccount.name}}'"
+    ))
+}
+
+fn suggest_group_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
+    output.line(
+        "\nSign-ins need a binding rule. If ListClaimMappings maps `groups`, this one gives a role to a group:",
+    )?;
+    output.line(&format!(
+        "  carrack acl binding-rule create --method {method} --selector '\"GROUP\" in list.groups' --bind-type role \
+         --bind-name ROLE"
     ))
 }
 
