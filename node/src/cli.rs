@@ -40,7 +40,7 @@ use std::{
     sync::LazyLock,
 };
 
-use access::{acl, audit, login, namespace, namespace::class::NamespaceClass, ui};
+use access::{acl, audit, login, logout, namespace, namespace::class::NamespaceClass, ui};
 #[cfg(test)]
 pub(crate) use ca::config::is_ca_config_key;
 use carrack_authority::{id::FeatureLevel, spiffe::Name};
@@ -50,7 +50,7 @@ use carrack_base::{
 };
 use certificates::{bundle, issuance, jwt, leaf, service};
 use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser};
-use client::{Client, connection::ConnectionArgs};
+use client::{Client, connection::ConnectionArgs, saved_login};
 use cluster::{clock, federation, import, members, snapshot, status, token, upgrade};
 use error::{CliError, redaction::redact_secrets};
 use output::{
@@ -170,9 +170,9 @@ pub enum Command {
     /// Manage namespaces, which give each team its own services, tokens, policies and intentions
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
-    /// Exchange a workload's platform token, such as a Kubernetes service account token, for an ACL token
+    /// Sign in with your identity provider (--oidc), or exchange a workload's platform token for an ACL token
     Login(login::LoginArgs),
-    /// Delete the ACL token that `carrack login` created
+    /// Delete the ACL token that `carrack login` created, and its saved login
     Logout,
     /// Manage intentions, the rules that allow or deny connections between services
     #[command(subcommand)]
@@ -369,10 +369,14 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
             }
 
             cli.connection.print_warnings(environment, output);
-            let client = connect()?;
+            let mut client = connect()?;
             block_on(async {
+                if saved_login::applies_to(command) {
+                    client = client.with_saved_login(environment, output).await?;
+                }
+
                 id_prefixes::expand(command, &client, output).await?;
-                run_remote_command(command, &client, output).await
+                run_remote_command(command, &client, environment, output).await
             })?;
             output.flush()
         }
@@ -385,7 +389,12 @@ fn block_on<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, 
 }
 
 /// Runs a command that sends requests to a server.
-async fn run_remote_command(command: &Command, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn run_remote_command(
+    command: &Command,
+    client: &Client,
+    environment: &BTreeMap<String, String>,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
     match command {
         Command::Status { quiet: false } => status::run(client, output).await,
         Command::Status { quiet: true } => status::problems(client, output).await,
@@ -407,8 +416,8 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         Command::Sign(arguments) => arguments.run(client, output).await,
         Command::Acl(command) => command.run(client, output).await,
         Command::Namespace(command) => command.run(client, output).await,
-        Command::Login(arguments) => arguments.run(client, output).await,
-        Command::Logout => login::logout(client, output).await,
+        Command::Login(arguments) => arguments.run(client, environment, output).await,
+        Command::Logout => logout::run(client, environment, output).await,
         Command::Intention(command) => command.run(client, output).await,
         Command::Audit(command) => command.run(Some(client), output).await,
         Command::Issuance(command) => command.run(client, output).await,

@@ -34,7 +34,13 @@ static RULES: LazyLock<[Rule; 8]> = LazyLock::new(|| {
             // These files are exempt, because they parse Consul's responses and the records of other programs' logs.
             &["import/consul_api.rs", "audit/file_lines.rs"],
         ),
-        rule(FRONT_ENDS, r"derive\([^)]*Deserialize\b", "declare the response's type in `carrack_client`", &[]),
+        rule(
+            FRONT_ENDS,
+            r"derive\([^)]*Deserialize\b",
+            "declare the response's type in `carrack_client`",
+            // The saved logins are the CLI's own file, not a response.
+            &["client/login_file.rs"],
+        ),
         rule(
             HANDLERS,
             r"\.propose\(",

@@ -3,5 +3,6 @@
 pub mod acl;
 pub(crate) mod audit;
 pub mod login;
+pub(crate) mod logout;
 pub mod namespace;
 pub(crate) mod ui;

@@ -3,6 +3,8 @@
 
 pub mod connection;
 mod credential_files;
+pub(crate) mod login_file;
+pub(crate) mod saved_login;
 mod server_name;
 
 use std::{
@@ -27,7 +29,7 @@ use serde::de::DeserializeOwned;
 
 use self::connection::Connection;
 use super::{
-    error::{CliError, ResponseIds, token_path},
+    error::{CliError, ResponseIds, TokenSource, token_path},
     files,
     output::Output,
 };
@@ -50,6 +52,7 @@ pub struct Client {
     connection: Connection,
     /// The base URL of requests. Its host is the TLS server name.
     base_url: String,
+    token_source: TokenSource,
 
     sends_namespace: bool,
     /// The datacenter that `--dc` selects.
@@ -65,6 +68,7 @@ impl Client {
             http: Arc::new(Mutex::new((http, modified))),
             base_url,
             connection,
+            token_source: TokenSource::Settings,
             sends_namespace: true,
             datacenter: None,
         })
@@ -72,15 +76,24 @@ impl Client {
 
     /// Returns a client for another address, with the same token and trusted CAs. The new client sends the user's
     /// selected namespace even if this client omits it (see [`Self::unscoped`]). Its requests go to the
-    /// datacenter of that address.
+    /// datacenter of that address. A saved login is sent only to its own address.
     pub fn with_address(&self, address: String) -> Result<Self, CliError> {
-        Self::new(Connection { address, ..self.connection.clone() })
+        let keeps_token = self.token_source != TokenSource::SavedLogin || address == self.address();
+        let token = self.connection.token.clone().filter(|_| keeps_token);
+        Self::new(Connection { address, token, ..self.connection.clone() })
     }
 
     /// Returns a copy of this client that uses another token.
     pub fn with_token(&self, token: String) -> Self {
         let connection = Connection { token: Some(token), token_file: None, ..self.connection.clone() };
-        Self { connection, ..self.clone() }
+        Self { connection, token_source: TokenSource::Settings, ..self.clone() }
+    }
+
+    /// Returns a copy of this client for the sign-in routes. It sends no token, namespace or datacenter.
+    #[must_use]
+    pub fn for_sign_in(&self) -> Self {
+        let connection = Connection { token: None, token_file: None, ..self.connection.clone() };
+        Self { connection, token_source: TokenSource::SignIn, datacenter: None, ..self.unscoped() }
     }
 
     /// Returns a copy of this client that sends no namespace with its requests. [`Self::selection`] on the copy still
@@ -182,15 +195,16 @@ impl Client {
             ClientError::Tls(source) => CliError::Setup { what: "TLS", source: source.into() },
             ClientError::Transport(source) => CliError::Unreachable { address, request, source },
             ClientError::Refused(refusal) => {
-                let Refusal { status, code, reason, text, request_id } = *refusal;
+                let Refusal { status, code, reason, text, request_id, namespace_choices } = *refusal;
+                let is_token_path = self.connection.token.as_deref().is_some_and(token_path::is_path);
                 CliError::Refused {
                     address,
                     request,
                     status,
                     reason,
                     text,
-                    ids: Box::new(ResponseIds { code, request_id }),
-                    is_token_path: self.connection.token.as_deref().is_some_and(token_path::is_path),
+                    ids: Box::new(ResponseIds { code, request_id, namespace_choices }),
+                    token_source: if is_token_path { TokenSource::MisplacedPath } else { self.token_source },
                 }
             }
             ClientError::Pending(reason) => {

@@ -83,6 +83,7 @@ fn check_supported(command: &Command) -> Result<(), CliError> {
             needs_direct_connection()
         }
         Command::Leaf(LeafCommand::Get(arguments)) if arguments.renewal.renew => needs_direct_connection(),
+        Command::Login(arguments) if arguments.sign_in.oidc => needs_direct_connection(),
 
         // The primary executes this request, and may have a server with the same name.
         Command::Ca(CaCommand::Revoke { server: Some(_), .. }) => {

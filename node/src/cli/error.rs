@@ -26,7 +26,7 @@ use carrack_server::backup::error::BackupError;
 use carrack_startup::{AgentStartError, GatewayStartError, RecoverError, StartError};
 use serde_json::json;
 
-use super::dev::DevError;
+use super::{access::login::SignInError, dev::DevError};
 
 /// An error that makes a command fail.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +57,8 @@ pub enum CliError {
     Deregister(DeregisterError),
     #[error(transparent)]
     Gateway(#[from] GatewayStartError),
+    #[error(transparent)]
+    SignIn(#[from] SignInError),
     /// The request got no response.
     #[error("no response from the server at {address} to {request}")]
     Unreachable {
@@ -78,8 +80,7 @@ pub enum CliError {
         /// The error message from the response body.
         text: String,
         ids: Box<ResponseIds>,
-        /// Whether the request's token looks like a file path.
-        is_token_path: bool,
+        token_source: TokenSource,
     },
     /// The server accepted the request (HTTP 202), but has not carried it out yet.
     #[error("{text}")]
@@ -201,11 +202,27 @@ pub enum CliError {
     Output(#[source] io::Error),
 }
 
+/// The origin of a request's token, which determines the advice after a denial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenSource {
+    /// A flag or variable supplied the token, or there is none.
+    Settings,
+    /// The supplied token looks like a file path.
+    MisplacedPath,
+    SavedLogin,
+    /// There is no token, because the saved login has expired or belongs to another datacenter.
+    UnusableLogin,
+    /// There is no token, because the request is part of a sign-in.
+    SignIn,
+}
+
 /// The identifying headers of an error response. A load balancer's response has none.
 #[derive(Debug, Default)]
 pub struct ResponseIds {
     pub code: Option<String>,
     pub request_id: Option<String>,
+    /// The namespaces that a refused sign-in could choose.
+    pub namespace_choices: Vec<String>,
 }
 
 impl From<AgentStartError> for CliError {
@@ -252,6 +269,7 @@ impl CliError {
     fn advice(&self) -> Option<String> {
         Some(match self {
             Self::Usage { next, .. } | Self::NothingToDelete { next, .. } => next.clone(),
+            Self::SignIn(error) => error.advice().into(),
             Self::Import { next, .. } => (*next)?.into(),
             Self::Config(_) => {
                 "correct the settings above; `carrack config validate` checks a server's settings, and `carrack \
@@ -289,11 +307,21 @@ impl CliError {
                      CARRACK_HTTP_ADDR"
                     .into(),
             },
-            Self::Refused { reason: Some(ErrorReason::TokenNotFound), is_token_path: true, .. } => {
+            Self::Refused {
+                reason: Some(ErrorReason::TokenNotFound),
+                token_source: TokenSource::MisplacedPath,
+                ..
+            } => {
                 format!("the token looks like a file path; {}", token_path::ADVICE)
             }
-            Self::Refused { request, status, reason, ids, .. } => {
+            Self::Refused { ids, .. } if !ids.namespace_choices.is_empty() => {
+                format!("sign in again with --namespace and one of: {}", ids.namespace_choices.join(", "))
+            }
+            // The server's message names the remedy, and a token would not help.
+            Self::Refused { status: 401 | 403, token_source: TokenSource::SignIn, .. } => return None,
+            Self::Refused { request, status, reason, ids, token_source, .. } => {
                 let specific = ids.code.as_deref().and_then(|code| code_advice(request, code));
+                let specific = specific.or_else(|| saved_login_advice(*token_source, *status, *reason));
                 specific.or_else(|| refusal_advice(request, *status, *reason))?.into()
             }
             Self::InvalidResponse { .. } => {
@@ -445,6 +473,22 @@ fn code_advice(request: &str, code: &str) -> Option<&'static str> {
     })
 }
 
+/// Returns advice for a denial, if the user has a saved login.
+const fn saved_login_advice(source: TokenSource, status: u16, reason: Option<ErrorReason>) -> Option<&'static str> {
+    Some(match (source, status, reason) {
+        (TokenSource::UnusableLogin, 401 | 403, _) => "sign in again with `carrack login --oidc`",
+        (TokenSource::SavedLogin, _, Some(ErrorReason::TokenNotFound)) => {
+            "the token of your saved login is deleted, expired or local to another datacenter; sign in again with \
+             `carrack login --oidc`, or remove the login with `carrack logout`"
+        }
+        (TokenSource::SavedLogin, 401 | 403, None) => {
+            "this command used your saved login, whose roles `carrack acl token read self` shows; run `carrack login \
+             --oidc` again to apply new groups or another --namespace"
+        }
+        _ => return None,
+    })
+}
+
 /// Returns advice for an error response. Most 5xx responses already include their own. Status 400 gets none, because
 /// it also covers valid requests that fail due to the datacenter's state or its CA provider.
 fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Option<&'static str> {
@@ -526,7 +570,7 @@ mod tests {
             reason: None,
             text: "Permission denied".into(),
             ids: Box::default(),
-            is_token_path: false,
+            token_source: TokenSource::Settings,
         };
 
         let report = refused.report();
@@ -569,8 +613,8 @@ mod tests {
             status,
             reason: None,
             text: String::new(),
-            ids: Box::new(ResponseIds { code: Some(code.into()), request_id: None }),
-            is_token_path: false,
+            ids: Box::new(ResponseIds { code: Some(code.into()), ..ResponseIds::default() }),
+            token_source: TokenSource::Settings,
         };
         refused.advice()
     }

@@ -37,9 +37,9 @@ pub(super) const FILE_BYTES_MAX: usize = 4 << 20;
 /// valid text.
 const SEQUENCE: u8 = 0x30;
 /// Only the owner may access keys and certificates.
-const FILE_MODE: u32 = 0o600;
+pub(super) const FILE_MODE: u32 = 0o600;
 /// Only the owner may access directories that a command creates.
-const DIRECTORY_MODE: u32 = 0o700;
+pub(super) const DIRECTORY_MODE: u32 = 0o700;
 
 /// The file name that means standard input, as in the `consul` CLI.
 pub const STANDARD_INPUT: &str = "-";

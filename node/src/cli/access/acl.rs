@@ -390,6 +390,7 @@ fn print_token(token: &TokenEntry, name_format: ServiceNameFormat, output: &mut 
         LabeledValue::text("AccessorID", &token.accessor_id),
         LabeledValue::text("SecretID", token.secret_id.as_ref().map_or("", Secret::expose)),
         LabeledValue::new("Namespace", token.tenancy.namespace.clone()),
+        LabeledValue::new("Person", token.person.as_ref().map(|person| person.name.clone())),
         LabeledValue::text("Description", &token.description),
         LabeledValue::list("Policies", link_names(&token.policies)),
         LabeledValue::list("Roles", link_names(&token.roles)),

@@ -1,7 +1,14 @@
-//! `carrack login` and `carrack logout`: exchanges a workload's platform-signed JWT for an ACL token, and deletes that
-//! token.
+//! `carrack login`: exchanges a workload's platform-signed JWT, or a person's OIDC sign-in, for an ACL token.
 
-use std::path::{Path, PathBuf};
+mod callback;
+mod error;
+mod oidc;
+mod save;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use carrack_client::{
     Response,
@@ -13,8 +20,13 @@ use carrack_client::{
 use clap::Args;
 use serde_json::json;
 
+pub use self::error::SignInError;
+use self::oidc::OidcArgs;
 use crate::cli::{
-    access::acl::{binding_rule::LoginCredentialArgs, print_new_token},
+    access::acl::{
+        binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
+        print_new_token,
+    },
     client::Client,
     error::CliError,
     files,
@@ -24,10 +36,17 @@ use crate::cli::{
 /// The arguments of `carrack login`.
 #[derive(Clone, Debug, Args)]
 pub struct LoginArgs {
-    /// Auth method and bearer token of the workload
+    /// Name of the auth method; with --oidc, the default is the only method of type oidc
+    #[arg(long, value_name = "NAME", required_unless_present = "oidc")]
+    method: Option<String>,
+    /// File with the workload's bearer token, a JWT signed by its platform
+    #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN)]
+    #[arg(conflicts_with_all = ["oidc", "device", "no_browser", "callback_port"])]
+    bearer_token_file: PathBuf,
     #[command(flatten)]
-    credential: LoginCredentialArgs,
-    /// File to write the token's secret to, for use with CONSUL_HTTP_TOKEN_FILE; default: print the secret
+    pub(crate) sign_in: OidcArgs,
+    /// File to write the token's secret to, for use with CONSUL_HTTP_TOKEN_FILE; default: print the secret, or with
+    /// --oidc, save the login
     #[arg(long, value_name = "FILE", conflicts_with = "out")]
     pub token_sink_file: Option<PathBuf>,
     #[command(flatten)]
@@ -43,26 +62,34 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl LoginArgs {
-    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    pub(crate) async fn run(
+        &self,
+        client: &Client,
+        environment: &BTreeMap<String, String>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
         let sink = self.token_sink_file.as_deref().map(TokenSinkFile::check).transpose()?;
-        let body = LoginRequest { meta: self.meta.iter().cloned().collect(), ..self.credential.body()? };
-        let token = log_in(&body, client, output).await?;
+        let meta = self.meta.iter().cloned().collect();
 
-        let Some(sink) = sink else { return print_new_token(&token, client, output) };
-        let secret = token.secret_id.as_ref().map_or("", Secret::expose);
-        if let Err(error) = sink.write(secret) {
-            // The secret could not be saved, so delete the token. If that also fails, the token expires on its own.
-            drop(client.with_token(secret.to_owned()).unscoped().send(LOG_OUT.request()).await);
-            return Err(error);
-        }
+        let token = if self.sign_in.oidc {
+            let saves_login = sink.is_none() && !output.has_secret_file();
+            let login_file = saves_login.then(|| save::writable_login_file(environment)).transpose()?;
 
-        let expires_at = token.expiration_time.as_deref().unwrap_or_default();
-        match output.format() {
-            Format::Json => output.json(&json!({ "AccessorID": token.accessor_id, "ExpirationTime": expires_at })),
-            Format::Table => output.line(&format!(
-                "Logged in. The token expires {expires_at}, and its secret was written to {}.",
-                sink.path.display()
-            )),
+            let sign_in = self.sign_in.run(self.method.as_deref(), meta, client, environment, output).await?;
+            if let Some(file) = login_file {
+                return save::save_login(&sign_in, &file, client, environment, output).await;
+            }
+            sign_in.response.decode().expect("the response of a sign-in has the fields of a token")
+        } else {
+            // clap requires --method without --oidc.
+            let method = self.method.clone().unwrap_or_default();
+            let credential = LoginCredentialArgs { method, bearer_token_file: self.bearer_token_file.clone() };
+            log_in(&LoginRequest { meta, ..credential.body()? }, client, output).await?
+        };
+
+        match sink {
+            Some(sink) => sink.deliver(&token, client, output).await,
+            None => print_new_token(&token, client, output),
         }
     }
 }
@@ -76,6 +103,12 @@ pub(crate) async fn log_in(
     let token = client.send(LOG_IN.with_body(body)).await?;
     token.header(header::NOTE).iter().for_each(|note| output.note(note));
     Ok(token)
+}
+
+/// Deletes a token whose secret could not be saved.
+async fn discard_token(secret: &str, client: &Client) {
+    // If this also fails, the token expires on its own.
+    let _ = client.with_token(secret.to_owned()).unscoped().send(LOG_OUT.request()).await;
 }
 
 /// The file to which the token's secret is written.
@@ -105,16 +138,24 @@ impl<'a> TokenSinkFile<'a> {
         Ok(Self { path, directory: directory.unwrap_or_else(|| ".".as_ref()), name })
     }
 
+    async fn deliver(&self, token: &TokenEntry, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let secret = token.secret_id.as_ref().map_or("", Secret::expose);
+        if let Err(error) = self.write(secret) {
+            discard_token(secret, client).await;
+            return Err(error);
+        }
+
+        let expires_at = token.expiration_time.as_deref().unwrap_or_default();
+        match output.format() {
+            Format::Json => output.json(&json!({ "AccessorID": token.accessor_id, "ExpirationTime": expires_at })),
+            Format::Table => output.line(&format!(
+                "Logged in. The token expires {expires_at}, and its secret was written to {}.",
+                self.path.display()
+            )),
+        }
+    }
+
     fn write(&self, secret: &str) -> Result<(), CliError> {
         files::write_all(self.directory, &[(self.name.into(), secret.as_bytes())]).map(drop)
-    }
-}
-
-/// Runs `carrack logout`, which deletes the ACL token that `carrack login` created.
-pub(crate) async fn logout(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.send(LOG_OUT.request()).await?;
-    match output.format() {
-        Format::Json => output.json(&json!({ "LoggedOut": true })),
-        Format::Table => output.line("Logged out. The token is no longer valid."),
     }
 }

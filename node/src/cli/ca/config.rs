@@ -404,7 +404,7 @@ mod tests {
                 reason,
                 text: String::new(),
                 ids: Box::default(),
-                is_token_path: false,
+                token_source: crate::cli::error::TokenSource::Settings,
             })
         };
 

@@ -13,6 +13,8 @@ use crate::cli::{access::namespace::scope::NamespaceSelection, error::CliError, 
 
 /// The server address if no flag or variable sets one.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:8500";
+/// The variables that supply a token, in order of precedence.
+pub(crate) const TOKEN_VARIABLES: &[&str] = &["CARRACK_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
 
 /// The global connection flags. Each falls back to a `CARRACK_*` variable, and then to Consul's equivalent.
 #[derive(Clone, Default, clap::Args)]
@@ -122,10 +124,9 @@ impl ConnectionArgs {
             warn_of_address(source, address, output);
         }
 
-        let token_variables = ["CARRACK_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"].as_slice();
         let name_variables = ["CARRACK_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"].as_slice();
         for (flag, value, variables) in
-            [("--token", &self.token, token_variables), ("--tls-server-name", &self.tls_server_name, name_variables)]
+            [("--token", &self.token, TOKEN_VARIABLES), ("--tls-server-name", &self.tls_server_name, name_variables)]
         {
             let is_empty = value.as_ref().is_some_and(|value| value.trim().is_empty());
             if is_empty && let Some((variable, _)) = first_variable(environment, variables) {
@@ -151,7 +152,7 @@ pub(crate) fn namespace_variable(environment: &BTreeMap<String, String>) -> Opti
 }
 
 /// Returns the name and value of the first of these variables that is not empty.
-fn first_variable<'a>(
+pub(crate) fn first_variable<'a>(
     environment: &'a BTreeMap<String, String>,
     names: &[&'static str],
 ) -> Option<(&'static str, &'a str)> {

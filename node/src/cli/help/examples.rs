@@ -36,7 +36,10 @@ pub(crate) const EXAMPLES: &[(&str, &[&str])] = &[
     ("acl role create", &["--name developer --policy payments"]),
     ("acl role update", &["developer --add-service-identity web"]),
     ("namespace create", &["team-a --description 'Team A'"]),
-    ("login", &["--method ci --bearer-token-file job.jwt --out ci.token"]),
+    (
+        "login",
+        &["--oidc", "--oidc --device --namespace team-a", "--method ci --bearer-token-file job.jwt --out ci.token"],
+    ),
     ("intention create", &["--allow api web", "--deny '*' db"]),
     ("intention check", &["api web --field Allowed"]),
     ("intention explain", &["api web --method GET --path /admin"]),

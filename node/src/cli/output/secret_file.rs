@@ -50,6 +50,7 @@ impl SecretFile {
         let (arguments, fields): (&SecretFileArgs, SecretFields) = match command {
             // These commands do not depend on standard output to deliver a new secret.
             Command::Login(login) if login.token_sink_file.is_some() => return Ok(None),
+            Command::Login(login) if login.sign_in.oidc && login.file.out.is_none() => return Ok(None),
             Command::Acl(AclCommand::Token(acl::TokenCommand::Read { file, .. })) if file.out.is_none() => {
                 return Ok(None);
             }

@@ -1,0 +1,47 @@
+//! The failures of `carrack login --oidc` that the CLI detects itself.
+
+use std::io;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SignInError {
+    #[error("the server or agent does not support OIDC sign-in")]
+    Unsupported,
+    #[error("the datacenter {datacenter} has no auth method of type oidc")]
+    NoMethod { datacenter: String },
+    #[error("cannot listen for the provider's redirect on localhost:{port}")]
+    Listen {
+        port: u16,
+        #[source]
+        source: io::Error,
+    },
+    #[error("the server returned an invalid sign-in URL")]
+    InvalidUrl,
+    #[error(
+        "the identity provider refused the sign-in: {code}{}",
+        description.as_ref().map(|text| format!(" ({text})")).unwrap_or_default()
+    )]
+    Denied { code: String, description: Option<String> },
+    #[error("the sign-in expired before the browser returned from the identity provider")]
+    NoRedirect,
+    #[error("the code expired before the sign-in was approved")]
+    CodeExpired,
+}
+
+impl SignInError {
+    pub(crate) const fn advice(&self) -> &'static str {
+        match self {
+            Self::Unsupported => "upgrade it, or pass a token with --token or CARRACK_TOKEN",
+            Self::NoMethod { .. } => {
+                "an administrator can create one with `carrack acl auth-method create --type oidc`"
+            }
+            Self::Listen { .. } => {
+                "stop any other sign-in that uses the port, pass a port that the provider allows with --callback-port, \
+                 or use --device"
+            }
+            Self::InvalidUrl => "check the authorization_endpoint in the provider's discovery document",
+            Self::Denied { .. } => "try again, or ask the provider's administrator for access to carrack",
+            Self::CodeExpired => "run the command again for a new code",
+            Self::NoRedirect => "try again; if your browser runs on another host, use --device",
+        }
+    }
+}
