@@ -13,7 +13,7 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_base::jwt::{document, jwk, svid};
-use carrack_fuzz::{LOGIN_CLAIMS, NOW, TestSigner, trust_domain};
+use carrack_fuzz::{LOGIN_CLAIMS, NOW, OIDC_CLAIMS, OIDC_CONFIG, TestSigner, trust_domain};
 use carrack_proto::stored::{self, Kind, Schema};
 use carrack_server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use serde_json::json;
@@ -26,6 +26,16 @@ const SELECTORS: [&str; 5] = [
     r#""dev" in list.groups and "name" in value and list.groups not contains "\x41\u00e9\101\n""#,
     r#"value.empty is empty or "/value/name" is not empty"#,
     "Policies.Name == web",
+];
+
+const OIDC_INPUTS: [&str; 7] = [
+    OIDC_CONFIG,
+    OIDC_CLAIMS,
+    "http://localhost:1/callback",
+    r#"{"token_endpoint":"https://a.example/t","token_endpoint_auth_methods_supported":["client_secret_post"]}"#,
+    r#"{"sub":"u1","email":"a@b","email_verified":"true","groups":["a"],"org":{"team":"db"},"_claim_names":{"a":"b"}}"#,
+    r#"{"device_code":"d","user_code":"AB-CD","verification_uri":"https://a.example","interval":"5","expires_in":600}"#,
+    r#"{"error":"slow_down","error_codes":[70016]}"#,
 ];
 
 const CONSUL_RECORDS: [&[u8]; 5] = [
@@ -61,6 +71,7 @@ pub(crate) fn write_keyless_seeds() -> Result {
         .iter()
         .try_for_each(|record| write("consul_snapshot", [b"\x81\xa9LastIndex\x07", *record].concat()))?;
     SELECTORS.iter().try_for_each(|selector| write("selector", selector))?;
+    OIDC_INPUTS.iter().try_for_each(|input| write("oidc", input))?;
     for header in [r#"{"alg":"EdDSA"}"#, r#"{"alg":"EdDSA","typ":"JWT","kid":"a","crit":["b64"],"b64":true}"#] {
         write("jwt", format!("{header}\n{LOGIN_CLAIMS}"))?;
     }

@@ -73,3 +73,12 @@ pub fn accepted<T, E: ToString>(result: Result<T, E>) -> Option<T> {
 /// Claims that the auth method of the `jwt` target accepts at [`NOW`].
 pub const LOGIN_CLAIMS: &str = r#"{"iss":"https://issuer.example.org","aud":["carrack"],"sub":"web","iat":1799999990,
 "nbf":1799999990,"exp":1800000600,"groups":["a",1,true],"pod":{"name":"web-0"}}"#;
+
+/// The settings of the `oidc` target's auth method.
+pub const OIDC_CONFIG: &str = r#"{"OIDCDiscoveryURL":"https://issuer.example.org","OIDCClientID":"carrack",
+"AllowedRedirectURIs":["http://localhost:8550/callback"],"OIDCScopes":["email"],"JWKSURL":"",
+"ClaimMappings":{"/org/team":"team"},"ListClaimMappings":{"groups":"groups"}}"#;
+
+/// Claims that the `oidc` target accepts. They lack the groups, so the target also parses UserInfo.
+pub const OIDC_CLAIMS: &str =
+    r#"{"iss":"https://issuer.example.org","azp":"carrack","sub":"u1","nonce":"n","org":{"team":"web"}}"#;

@@ -34,7 +34,7 @@ impl Issuer {
     }
 }
 
-fn merge(mut base: Value, extra: Value) -> Value {
+pub(crate) fn merge(mut base: Value, extra: Value) -> Value {
     let Value::Object(extra) = extra else { panic!("expected an object") };
     base.as_object_mut().unwrap().extend(extra);
     base
@@ -48,7 +48,7 @@ fn log_in(config: Value, header: Value, claims: Value) -> Result<Value, String> 
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, impl ToString>, reason: &str) {
+pub(crate) fn assert_refused<T: std::fmt::Debug>(result: Result<T, impl ToString>, reason: &str) {
     let error = result.unwrap_err().to_string();
     assert!(error.contains(reason), "expected `{reason}` in: {error}");
 }
