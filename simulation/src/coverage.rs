@@ -267,6 +267,8 @@ coverage_points! {
     PodAgentRemoved = "the agent of an ended pod was removed",
     /// A rotation finished without waiting for the pods that had ended, or for their certificates.
     RotatedAfterPodsEnded = "a rotation ignored the pods that had ended",
+    /// Each server, including a new one, refused every insufficient credential and finished another server's sign-in.
+    EveryServerFinishedSignIn = "every server finished an OIDC sign-in",
 }
 
 /// The coverage points that a simulation run has reached.

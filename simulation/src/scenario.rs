@@ -5,6 +5,7 @@ pub mod absences;
 mod discovery;
 mod pod_agents;
 mod proxies;
+mod sign_ins;
 pub mod takeover;
 pub mod year;
 
@@ -97,6 +98,9 @@ pub struct Scenario {
     /// Whether each agent is the sidecar of a pod, instead of running the usual workloads.
     #[serde(default)]
     pub has_pod_agents: bool,
+    /// Whether people sign in through an OpenID provider, instead of running the usual workloads.
+    #[serde(default)]
+    pub has_sign_ins: bool,
     /// The change that the operator makes while parties are absent, instead of running the usual workloads.
     #[serde(default)]
     pub trust_change: Option<TrustChange>,
@@ -189,6 +193,7 @@ impl Scenario {
             has_proxies: false,
             has_discovery: false,
             has_pod_agents: false,
+            has_sign_ins: false,
             trust_change: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
@@ -214,6 +219,9 @@ impl Scenario {
         }
         if pod_agents::is_pod_agent_seed(seed) {
             return scenario.with_pod_agents();
+        }
+        if sign_ins::is_sign_in_seed(seed) {
+            return scenario.with_sign_ins();
         }
 
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
@@ -253,7 +261,12 @@ impl Scenario {
 
     /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.
     pub const fn is_scripted(&self) -> bool {
-        self.has_takeover || self.has_proxies || self.has_absences() || self.has_discovery || self.has_pod_agents
+        self.replaces_invariants() || self.has_discovery || self.has_pod_agents || self.has_sign_ins
+    }
+
+    /// Returns whether the takeover invariants are checked instead of those of Raft and the state machine.
+    pub const fn replaces_invariants(&self) -> bool {
+        self.has_takeover || self.has_proxies || self.has_absences()
     }
 
     /// Returns whether file-based programs run while agents and datacenters are absent.

@@ -8,6 +8,7 @@ pub mod data_directory;
 pub(crate) mod injected_pod;
 pub mod kubernetes;
 pub mod network;
+pub(crate) mod openid;
 mod report;
 mod roles;
 pub mod server;
@@ -151,9 +152,7 @@ impl SimulationRun {
 
         let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
-        let scenario = &shared.scenario;
-        let replaces_invariants = scenario.is_scripted() && !scenario.has_discovery && !scenario.has_pod_agents;
-        let takeover = replaces_invariants.then(TakeoverInvariants::default);
+        let takeover = shared.scenario.replaces_invariants().then(TakeoverInvariants::default);
         Self {
             sim,
             shared,

@@ -77,6 +77,14 @@ pub(super) struct RunArgs {
         conflicts_with_all = ["from", "regressions", "takeovers", "proxies", "absences", "switchovers", "discovery"]
     )]
     pod_agents: bool,
+    /// Choose a random range of seeds in which people sign in through an OpenID provider while servers fail
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "from", "regressions", "takeovers", "proxies", "absences", "switchovers", "discovery", "pod_agents",
+        ]
+    )]
+    sign_ins: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -117,6 +125,7 @@ impl RunArgs {
             None if self.switchovers => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 4 * SEEDS_PER_BLOCK,
             None if self.discovery => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 5 * SEEDS_PER_BLOCK,
             None if self.pod_agents => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 6 * SEEDS_PER_BLOCK,
+            None if self.sign_ins => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 7 * SEEDS_PER_BLOCK,
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));

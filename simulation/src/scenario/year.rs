@@ -64,6 +64,7 @@ impl Scenario {
             has_proxies: false,
             has_discovery: false,
             has_pod_agents: false,
+            has_sign_ins: false,
             trust_change: None,
             has_crl_subscribers: false,
             has_key_encryption: false,

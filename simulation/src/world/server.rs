@@ -502,6 +502,7 @@ impl Server {
             providers: vec![external_provider],
             network: Arc::new(SimulatedNetwork),
             api_servers: Arc::new(SimulatedApiServers(shared.clone())),
+            identity_providers: Arc::new(shared.openid.clone()),
             open_files: OpenFileLimit::UNLIMITED,
             open_storage: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
             workers: Arc::new(TaskWorkers),

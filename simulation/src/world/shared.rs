@@ -15,6 +15,7 @@ use super::{
     agent::AgentHost,
     clock::{HostClock, SimulationClock},
     kubernetes::Kubernetes,
+    openid::OpenIdProvider,
     server::Server,
 };
 use crate::{
@@ -132,6 +133,7 @@ pub struct RunContext {
     pub agents: BTreeMap<String, Arc<AgentHost>>,
     /// The Kubernetes cluster of each datacenter.
     pub kubernetes: Kubernetes,
+    pub(crate) openid: OpenIdProvider,
     /// The coverage points that the run has reached.
     pub marks: CoveragePoints,
     trace: Mutex<Trace>,
@@ -172,6 +174,7 @@ impl RunContext {
         Self {
             seed: Seed(scenario.seed),
             kubernetes: Kubernetes::new(Seed(scenario.seed).stream("kubernetes")),
+            openid: OpenIdProvider::new(scenario.seed),
             scenario,
             clock,
             servers,

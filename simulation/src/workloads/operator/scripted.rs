@@ -3,6 +3,7 @@
 //! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies, and
 //! `absences` has the one for runs with absent parties. `switchovers` moves the primary role while servers crash.
 //! `discovery` deploys services that find each other in the catalog, and `pod_agents` starts and ends pods.
+//! `sign_ins` signs people in through an OpenID provider.
 
 mod absences;
 mod changes;
@@ -11,6 +12,7 @@ mod disasters;
 mod discovery;
 mod meshes;
 mod pod_agents;
+mod sign_ins;
 mod switchovers;
 
 use std::{
@@ -92,6 +94,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         operator.run_with_discovery().await
     } else if shared.scenario.has_pod_agents {
         operator.run_with_pod_agents().await
+    } else if shared.scenario.has_sign_ins {
+        operator.run_with_sign_ins().await
     } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {
