@@ -46,6 +46,9 @@ impl Carrack {
             }
         }
 
+        // Hide the developer's saved logins. A test that signs in sets its own directory.
+        command.env("XDG_STATE_HOME", "/dev/null");
+
         Self { command }
     }
 

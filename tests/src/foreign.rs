@@ -105,6 +105,11 @@ impl Node {
         Ok(Self { directory })
     }
 
+    /// Returns the directory that contains `node_modules`.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     /// Runs `script` and returns its standard output. A nonzero exit code is an error that includes the script's
     /// output.
     pub fn run(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {

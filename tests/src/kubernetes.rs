@@ -264,7 +264,7 @@ exec unshare --mount --propagation private {user}sh -c '{IN_POD}' '{}' '{}' \"$@
 }
 
 /// Generates a CA, and a TLS configuration with a server certificate that the CA signed.
-fn generate_tls_config() -> (String, ServerConfig) {
+pub(crate) fn generate_tls_config() -> (String, ServerConfig) {
     let key = KeyPair::generate().expect("failed to generate a key");
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -39,7 +39,8 @@ pub struct Needles {
 }
 
 impl Needles {
-    fn empty() -> Self {
+    /// Returns a set without patterns.
+    pub fn empty() -> Self {
         let mut by_start = Vec::new();
         by_start.resize_with(usize::from(u16::MAX) + 1, Vec::new);
         Self { by_start }

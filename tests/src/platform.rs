@@ -9,7 +9,7 @@ use rcgen::KeyPair;
 use serde_json::{Value, json};
 
 /// The expiry time of every token: 3000-01-01.
-const EXPIRES_AT: u64 = 32_503_680_000;
+pub(crate) const EXPIRES_AT: u64 = 32_503_680_000;
 
 /// A JWT issuer with its own signing key.
 pub struct Platform {

@@ -52,6 +52,7 @@ impl ServerProcesses {
         let mut command = Command::new(program);
         // Clear the environment, because the user's variables may point these programs at a real cluster.
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == "HOME"));
+        command.env("XDG_STATE_HOME", self.directory.path());
         command.env("CHECKPOINT_DISABLE", "1").args(arguments).stdout(log.try_clone()?).stderr(log);
 
         self.children.push((command.spawn().with_context(|| format!("cannot start {}", program.display()))?, log_file));
