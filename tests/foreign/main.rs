@@ -34,6 +34,7 @@ mod py_consul;
 mod rotation;
 mod rotation_under_load;
 mod runbooks;
+mod sign_in;
 mod terraform;
 mod upgrade;
 mod vault;
