@@ -10,9 +10,10 @@ use reqwest::{
 use serde::de::DeserializeOwned;
 
 use crate::{
-    Request, Response,
+    Operation, Request, Response,
+    endpoints::POLL_OIDC_DEVICE,
     error_reason::{ERROR_REASON, ErrorReason},
-    header,
+    header, oidc,
 };
 
 /// Time limit for connecting, after which the server counts as unreachable.
@@ -52,6 +53,8 @@ pub struct Refusal {
     pub reason: Option<ErrorReason>,
     pub text: String,
     pub request_id: Option<String>,
+    /// The namespaces that a refused sign-in could choose.
+    pub namespace_choices: Vec<String>,
 }
 
 impl Refusal {
@@ -64,7 +67,14 @@ impl Refusal {
         let status = status.as_u16();
         let reason = ErrorReason::from_response(headers.get(ERROR_REASON).map(HeaderValue::as_bytes), status, &text);
         let value = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        Self { status, code: value(header::ERROR_CODE), reason, text, request_id: value(header::REQUEST_ID) }
+        Self {
+            status,
+            code: value(header::ERROR_CODE),
+            reason,
+            text,
+            request_id: value(header::REQUEST_ID),
+            namespace_choices: oidc::namespace_choices(headers),
+        }
     }
 }
 
@@ -131,11 +141,15 @@ impl Client {
             builder = builder.header(name, value);
         }
 
-        execute(builder, request.response_bytes_max).await
+        execute(builder, request.operation, request.response_bytes_max).await
     }
 }
 
-async fn execute(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Response<()>, ClientError> {
+async fn execute(
+    request: reqwest::RequestBuilder,
+    operation: &Operation,
+    bytes_max: usize,
+) -> Result<Response<()>, ClientError> {
     let mut response = request.send().await?;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
@@ -146,7 +160,8 @@ async fn execute(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<R
     }
 
     match response.status() {
-        StatusCode::ACCEPTED => {
+        // The response type of a device poll includes the pending case.
+        StatusCode::ACCEPTED if operation.name != POLL_OIDC_DEVICE.operation.name => {
             let reason = serde_json::from_slice::<String>(truncated(&body)).ok();
             Err(ClientError::Pending(reason.as_deref().map(replace_control_characters)))
         }

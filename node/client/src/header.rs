@@ -16,6 +16,8 @@ pub const FILTERED: &str = "x-consul-results-filtered-by-acls";
 pub const REQUEST_ID: &str = "x-carrack-request-id";
 /// The stable code of an error.
 pub const ERROR_CODE: &str = "x-carrack-error-code";
+/// The namespaces that a refused sign-in could choose, separated by commas.
+pub const NAMESPACE_CHOICES: &str = "x-carrack-namespace-choices";
 /// A note for the user about a successful request.
 pub const NOTE: &str = "x-carrack-note";
 /// The warnings of a response that has no body, as a JSON list of [`Warning`](crate::warning::Warning).

@@ -22,6 +22,7 @@ pub mod header;
 pub mod import;
 pub mod intention;
 pub mod node;
+pub mod oidc;
 mod request;
 pub mod status;
 pub mod switchover;

@@ -46,7 +46,7 @@ pub struct BindingTestRequest {
 pub struct AuthMethodRequest {
     /// Required to create an auth method. In an update, it must match the name in the path if it is set.
     pub name: Option<String>,
-    /// Required. `kubernetes`, `jwt` or `unix`.
+    /// Required. `kubernetes`, `jwt`, `oidc` or `unix`.
     #[serde(rename = "Type")]
     pub kind: Option<String>,
     /// A human-readable name. Logins use `Name` instead.
@@ -54,10 +54,10 @@ pub struct AuthMethodRequest {
     /// A free-form note about the auth method.
     pub description: String,
     /// The lifetime of a login's token, from `1m` to `24h`. By default, a token expires one `LeafCertTTL` after the
-    /// last certificate issued with it.
+    /// last certificate issued with it. For the type `oidc`, the default is `8h`.
     #[serde(rename = "MaxTokenTTL")]
     pub max_token_ttl: GoDuration,
-    /// `local` or `global`.
+    /// `local` or `global`. The default is `local`, except for a new `oidc` auth method in the primary datacenter.
     pub token_locality: Option<String>,
     /// The settings of the auth method's type.
     pub config: Value,
@@ -158,7 +158,7 @@ pub struct RuleResultEntry {
 pub struct MethodEntry {
     /// The name by which logins and binding rules refer to the auth method.
     pub name: String,
-    /// `kubernetes`, `jwt` or `unix`.
+    /// `kubernetes`, `jwt`, `oidc` or `unix`.
     #[serde(rename = "Type")]
     pub kind: String,
     /// A human-readable name. Omitted if it is empty.

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::value::{Ignored, Secret, is_default};
+use crate::{
+    oidc::Person,
+    value::{Ignored, Secret, is_default},
+};
 
 /// A reference to a policy or a role. A request needs only one of the two fields.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -140,6 +143,9 @@ pub struct TokenEntry {
     /// The name of the auth method that created the token. Omitted unless the token comes from a login.
     #[serde(skip_serializing_if = "is_default")]
     pub auth_method: Option<String>,
+    /// The person who signed in. Omitted unless an auth method of type `oidc` created the token.
+    #[serde(skip_serializing_if = "is_default")]
+    pub person: Option<Person>,
     /// When the token expires, in RFC 3339 format. Omitted if it never expires.
     #[serde(skip_serializing_if = "is_default")]
     pub expiration_time: Option<String>,

@@ -50,6 +50,7 @@ pub struct TokenRequest {
     pub auth_method_namespace: Unsupported,
     /// A label that Consul 1.22.7 added. It is not stored.
     pub name: String,
+    pub person: Ignored,
     pub create_time: Ignored,
     pub hash: Ignored,
     pub create_index: Ignored,

@@ -8,6 +8,7 @@ use crate::{
     acl::*,
     cluster::{EmptyRequest, JoinToken},
     endpoint::endpoints,
+    oidc::*,
     value::Text,
     vault::*,
 };
@@ -117,6 +118,16 @@ endpoints! {
     /// Exchanges a pod's service account token for the join token of a restricted agent named `pod-UID`. The pod must
     /// be in `inject.namespaces`, and `inject.auth_method` must grant it a service identity. Needs feature level 5.
     LOG_IN_POD_AGENT: POST "/v1/carrack/pod-agent-login" (LoginRequest) -> JoinToken;
+    /// Lists the auth methods with which a person can sign in.
+    LIST_OIDC_METHODS: GET "/v1/carrack/oidc/methods" () -> OidcMethods;
+    /// Starts a sign-in at an OpenID provider. `ns` chooses the token's namespace. Needs feature level 5.
+    OIDC_AUTH_URL: POST "/v1/acl/oidc/auth-url" (AuthUrlRequest) -> AuthUrl;
+    /// Exchanges the code in the provider's redirect for a token. Any server of the datacenter can finish a sign-in.
+    OIDC_CALLBACK: POST "/v1/acl/oidc/callback" (CallbackRequest) -> SignInToken;
+    /// Starts a sign-in with the device flow. `ns` chooses the token's namespace. Needs feature level 5.
+    START_OIDC_DEVICE: POST "/v1/carrack/oidc/device" (DeviceRequest) -> DeviceAuthorization;
+    /// Returns the token of a device flow, or status 202 until the person has approved it.
+    POLL_OIDC_DEVICE: POST "/v1/carrack/oidc/device/token" (DevicePollRequest) -> DevicePoll;
     /// Lists auth methods, without their settings.
     LIST_AUTH_METHODS: GET "/v1/acl/auth-methods" () -> Vec<MethodEntry>, BLOCKING;
     /// Creates or replaces an auth method.
