@@ -20,6 +20,7 @@ mod namespace_isolation;
 mod namespace_routes;
 mod namespaces;
 mod nesting;
+mod oidc_methods;
 mod openapi;
 mod pattern_warnings;
 mod permissions;

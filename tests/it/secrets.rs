@@ -49,6 +49,7 @@ fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
     let mut needles = Needles::of_any_key();
     needles.add_uuid("the management token", &cluster.token);
     add_join_tokens(&cluster, &mut needles);
+    send_sign_in_secrets(&cluster, &mut needles);
     let accessor = create_tokens(&cluster, &mut needles);
     misplace_secrets(&cluster, &mut needles);
     issue(&cluster, &mut needles);
@@ -433,5 +434,35 @@ fn assert_files_are_clean(data: &Path, needles: &Needles) {
     for directory in [data, &keys] {
         let mode = fs::metadata(directory).expect("failed to read the file's metadata").permissions().mode() & 0o7777;
         assert_eq!(mode, 0o700, "{}", directory.display());
+    }
+}
+
+/// Stores an OIDC client secret, and sends the secrets of a sign-in in requests that fail.
+fn send_sign_in_secrets(cluster: &Cluster, needles: &mut Needles) {
+    let client_secret = "Zq7cXw2LmT9vKd4RbN8sHy3P";
+    let sign_in_secret = "Jf5uEa8WgC1xVo6YtM3kQz9D";
+    needles.add_text("an OIDC client secret", client_secret);
+    needles.add_text("the code, state or client nonce of a sign-in", sign_in_secret);
+
+    // The server itself stands in for a provider that cannot be used.
+    let client = cluster.any().client().with_token(&cluster.token);
+    let method = json!({ "Name": "sso", "Type": "oidc", "Config": {
+        "OIDCDiscoveryURL": format!("http://{}/provider", cluster.any().http), "OIDCClientID": "carrack",
+        "OIDCClientSecret": client_secret, "AllowDeviceFlow": true,
+    }});
+    let written = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server did not respond");
+    assert_eq!(written.status, 200, "{}", written.body);
+
+    let callback =
+        json!({ "AuthMethod": "sso", "State": sign_in_secret, "Code": sign_in_secret, "ClientNonce": sign_in_secret });
+    for (path, body) in [
+        ("acl/oidc/auth-url", json!({ "AuthMethod": "sso", "RedirectURI": "x", "ClientNonce": sign_in_secret })),
+        ("acl/oidc/callback", callback),
+        ("carrack/oidc/device", json!({ "AuthMethod": "sso" })),
+        ("carrack/oidc/device/token", json!({ "State": sign_in_secret })),
+    ] {
+        let refused = client.send("POST", &format!("/v1/{path}"), Some(&body)).expect("the server did not respond");
+        assert!(refused.status >= 400, "{path}: {}", refused.body);
+        assert_eq!(needles.found_in(refused.body.as_bytes()), Vec::<&str>::new(), "{}", refused.body);
     }
 }

@@ -90,10 +90,10 @@ pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>,
     };
 
     let builtin = context.builtin.clone();
-    let kubernetes = context.kubernetes.clone();
+    let keys = context.keys.clone();
     let encode = move || {
         let signer = builtin.signer(&root).map_err(|error| BackupError::Save(error.into()))?;
-        file::write(&head, &state, &*signer, &secrets::unseal_on_server(&state, &builtin, &kubernetes)?)
+        file::write(&head, &state, &*signer, &secrets::unseal_on_server(&state, &builtin, &keys)?)
     };
     context.backups.exclusively(encode).await
 }

@@ -19,7 +19,7 @@ use carrack_authority::{
 use carrack_base::{
     config::InjectConfig,
     data_directory::DataDirectory,
-    keys::secret::KeyFactory,
+    keys::{secret::KeyFactory, server_keys::ServerKeys},
     telemetry::{metrics::Metrics, traffic::Traffic},
 };
 use carrack_federation::secondary::SecondaryStatus;
@@ -51,6 +51,7 @@ use crate::{
     },
     monitoring::{denial_history::DenialHistory, reports::Reports},
     reconciler::TaskErrors,
+    service::login::oidc::SignInService,
 };
 
 /// The identity of this server and of its cluster.
@@ -77,6 +78,10 @@ pub struct ServerContext {
     pub kubernetes: Arc<Kubernetes>,
     /// The keys of identity providers, which verify JWT logins.
     pub platform_keys: JwksCache,
+    /// The provider client, state key and rate limit for people's sign-ins.
+    pub sign_in: SignInService,
+    /// This server's private keys, which decrypt the secrets of auth methods.
+    pub keys: Arc<ServerKeys>,
     pub selectors: SelectorCache,
     pub providers: Providers,
     /// The settings and certificate of the Linkerd identity listener. `None` if that listener is disabled.

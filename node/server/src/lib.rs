@@ -28,6 +28,7 @@ pub mod leader;
 pub mod monitoring;
 pub mod ports;
 pub mod reconciler;
+pub mod sealed_text;
 pub mod service;
 
 pub use self::ports::ServerPorts;

@@ -17,7 +17,10 @@ use carrack_base::{
     tls::tap::TapFactory,
 };
 use carrack_integrations::{
-    auth::http_client::{ApiClientFactory, HttpsClientFactory},
+    auth::{
+        http_client::{ApiClientFactory, HttpsClientFactory},
+        provider_client::{HttpsProviders, ProviderClientFactory},
+    },
     provider::CaProvider,
 };
 use carrack_ports::{Entropy, NamedThreads, WallClock, Workers};
@@ -43,6 +46,8 @@ pub struct ServerPorts {
     pub network: Arc<dyn Network>,
     /// The client for Kubernetes API servers.
     pub api_servers: Arc<dyn ApiClientFactory>,
+    /// The client for the identity providers of `jwt` and `oidc` auth methods.
+    pub identity_providers: Arc<dyn ProviderClientFactory>,
     /// The limit on open files and connections.
     pub open_files: OpenFileLimit,
     /// Opens the data directory.
@@ -70,6 +75,7 @@ impl ServerPorts {
             providers: Vec::new(),
             network: Arc::new(Tcp),
             api_servers: Arc::new(HttpsClientFactory),
+            identity_providers: Arc::new(HttpsProviders),
             open_files: OpenFileLimit::for_process(),
             open_storage: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
             workers: Arc::new(NamedThreads),

@@ -293,7 +293,7 @@ async fn invalid_auth_methods_and_binding_rules_are_rejected_on_write() {
         assert!(refused.contains(reason), "{refused}");
     }
 
-    put("/v1/acl/auth-method", &json!({ "Name": "m", "Type": "oidc", "Config": {} })).expect(501).await;
+    put("/v1/acl/auth-method", &json!({ "Name": "m", "Type": "aws-iam", "Config": {} })).expect(501).await;
     let refused =
         put("/v1/acl/auth-method", &json!({ "Name": "m", "Type": "kubernetes", "Config": {} })).expect(400).await;
     assert!(refused.text.contains("Host is required"), "{}", refused.text);

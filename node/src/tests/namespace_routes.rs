@@ -41,6 +41,9 @@ async fn every_route_handles_namespaces_as_the_route_table_declares() {
         "/v1/namespace/{name}",
         "/v1/namespace/{name}",
         "/v1/acl/logout",
+        // The state of a sign-in contains its namespace.
+        "/v1/acl/oidc/callback",
+        "/v1/carrack/oidc/device/token",
         "/v1/query/{id}",
         // A dry run, which changes nothing.
         "/v1/carrack/snapshot/plan",

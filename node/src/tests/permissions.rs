@@ -129,6 +129,9 @@ fn the_page_on_permissions_matches_the_route_table() {
             (RoutePermission::NamesRead | RoutePermission::NamesWrite, _) => {
                 (permissions.join(""), "any service; the same `acl` access suffices in a namespace with DNS suffixes")
             }
+            (RoutePermission::OperatorOrAdministrator, _) => {
+                (permissions.join(""), "any service; with `as-administrator`, `acl:write` lists one namespace")
+            }
             (RoutePermission::AgentRead, _) => (permissions.join(""), "the node that receives the request"),
             _ => (permissions.join(""), ""),
         };

@@ -21,9 +21,13 @@ use carrack_base::{
 };
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
-    auth::kubernetes::{
-        Kubernetes, Pod,
-        mesh::{Mesh, Meshes},
+    auth::{
+        jwt::key_cache::JwksCache,
+        kubernetes::{
+            Kubernetes, Pod,
+            mesh::{Mesh, Meshes},
+        },
+        oidc::Oidc,
     },
     provider::{BuiltinProvider, Providers, external::ExternalProviderPorts},
 };
@@ -53,6 +57,7 @@ use carrack_server::{
     key_encryption::KeyEncryption,
     ports::ServerPorts,
     reconciler::TaskErrors,
+    service::login::oidc::SignInService,
 };
 use futures::future::FutureExt;
 use tokio::sync::watch;
@@ -414,9 +419,12 @@ impl ServerBuilder {
         let api_servers = self.ports.api_servers.clone();
         let kubernetes =
             Kubernetes::new(self.keys.clone(), entropy, Pod::from_env(), api_servers).with_meshes(self.meshes());
+        let oidc = Oidc::new(self.keys.clone(), self.ports.entropy.clone(), self.ports.identity_providers.clone());
 
         Arc::new(ServerContext {
-            platform_keys: Default::default(),
+            platform_keys: JwksCache::new(self.ports.identity_providers.clone()),
+            sign_in: SignInService::new(oidc),
+            keys: self.keys.clone(),
             selectors: Default::default(),
             replica,
             entropy: self.ports.entropy.clone(),

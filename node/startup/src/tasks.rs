@@ -201,7 +201,7 @@ impl ServerBuilder {
                 server_certificate_ttl: SERVER_CERTIFICATE_TTL,
             }),
             Arc::new(SealTask { replica: replica.clone(), builtin: builtin.clone() }),
-            Arc::new(ReviewerTokensTask { replica: replica.clone(), kubernetes: context.kubernetes.clone() }),
+            Arc::new(ReviewerTokensTask { replica: replica.clone(), keys: context.keys.clone() }),
             Arc::new(ServiceAccountsTask::new(replica.clone(), context.kubernetes.clone())),
             Arc::new(PublishServerCaTask::new(context.kubernetes.clone(), self.config.inject.clone())),
             Arc::new(RotateTask {

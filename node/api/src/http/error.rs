@@ -73,6 +73,9 @@ pub enum HttpError {
     /// No binding rule grants anything to an authenticated login.
     #[error("{PERMISSION_DENIED}{0}")]
     NoBindingRule(String),
+    /// A sign-in must name one of the namespaces in which the person has grants.
+    #[error("{PERMISSION_DENIED}{message}")]
+    NamespaceChoice { message: String, choices: Vec<String> },
     /// The path is not a route of Consul or carrack.
     #[error("Invalid URL path: {UNKNOWN_ROUTE}")]
     UnknownRoute,
@@ -206,9 +209,11 @@ impl HttpError {
             // Not 404, which Consul clients interpret as "the key or service does not exist".
             Self::NotOffered(_) => (StatusCode::NOT_IMPLEMENTED, "not_offered"),
             Self::AclNotFound | Self::NoAuthMethod(_) => (StatusCode::FORBIDDEN, "acl_not_found"),
-            Self::PermissionDenied(_) | Self::TokenGone | Self::BootstrapNotLocal(_) | Self::NoBindingRule(_) => {
-                (StatusCode::FORBIDDEN, "permission_denied")
-            }
+            Self::PermissionDenied(_)
+            | Self::TokenGone
+            | Self::BootstrapNotLocal(_)
+            | Self::NoBindingRule(_)
+            | Self::NamespaceChoice { .. } => (StatusCode::FORBIDDEN, "permission_denied"),
             Self::NotFound(_) | Self::UnknownRoute | Self::IntentionNotFound => (StatusCode::NOT_FOUND, "not_found"),
             Self::MethodNotAllowed { .. } => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed"),
             Self::BodyTimeout(_) => (StatusCode::REQUEST_TIMEOUT, "body_timeout"),
@@ -346,6 +351,11 @@ impl IntoResponse for HttpError {
             && let Ok(allowed) = HeaderValue::from_str(allowed)
         {
             headers.insert(header::ALLOW, allowed);
+        }
+        if let Self::NamespaceChoice { choices, .. } = &self
+            && let Ok(choices) = HeaderValue::from_str(&choices.join(","))
+        {
+            headers.insert(carrack_client::header::NAMESPACE_CHOICES, choices);
         }
 
         response

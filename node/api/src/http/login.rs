@@ -2,6 +2,7 @@
 
 pub(crate) mod auth_methods;
 pub(crate) mod binding_rules;
+pub(crate) mod oidc;
 pub(crate) mod vault;
 
 use std::{sync::Arc, time::Duration};

@@ -2,7 +2,10 @@
 
 use std::sync::LazyLock;
 
-use carrack_client::{Operation, Parameter, ParameterType, endpoints};
+use carrack_client::{
+    Operation, Parameter, ParameterType, endpoints,
+    oidc::{DevicePending, SignInToken},
+};
 use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
@@ -174,6 +177,13 @@ impl Generators {
         if operation.name == endpoints::WRITE_CA_CONFIG.operation.name {
             // OpenAPI cannot declare an optional body. With `content`, generated clients fail to parse the empty one.
             responses["200"] = json!({ "description": "Success. With `plan`, the body is a `CaConfigPlan` in JSON." });
+        }
+        if operation.name == endpoints::POLL_OIDC_DEVICE.operation.name {
+            // The status selects the variant. Generated clients cannot distinguish the two by their fields.
+            let token = content(self.responses.subschema_for::<SignInToken>().into());
+            let pending = content(self.responses.subschema_for::<DevicePending>().into());
+            responses["200"]["content"] = json!(token);
+            responses["202"] = json!({ "description": "The approval is pending.", "content": pending });
         }
         if operation.name == endpoints::REMOVE_MEMBER.operation.name {
             responses["202"] = json!({ "description": "The reason why the removal is pending.", "content": content(json!({ "type": "string" })) });

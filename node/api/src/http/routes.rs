@@ -44,8 +44,8 @@ use super::{
     request::{
         authorization::RoutePermission::{
             AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
-            IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorRead,
-            OperatorWrite, Public, ServiceWrite,
+            IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorOrAdministrator,
+            OperatorRead, OperatorWrite, Public, ServiceWrite,
         },
         body,
         context::RequestContext,
@@ -251,6 +251,11 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         // Consul API: login, which exchanges a platform credential for a token.
         route(&LOG_IN, Public, login::login).audited("login").scoped(),
         route(&LOG_OUT, AnyToken, login::logout).audited("logout").any_namespace(),
+        route(&LIST_OIDC_METHODS, Public, login::oidc::list_methods).any_namespace(),
+        route(&OIDC_AUTH_URL, Public, login::oidc::auth_url).audited_if_denied("login").scoped(),
+        route(&OIDC_CALLBACK, Public, login::oidc::callback).audited("login").any_namespace(),
+        route(&START_OIDC_DEVICE, Public, login::oidc::start_device).audited_if_denied("login").scoped(),
+        route(&POLL_OIDC_DEVICE, Public, login::oidc::poll_device).audited("login").any_namespace(),
         route(&LIST_AUTH_METHODS, AclRead, auth_methods::list).lists(METHODS),
         route(&WRITE_AUTH_METHOD, AclWrite, auth_methods::put)
             .audited("auth-method.write")
@@ -469,7 +474,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&DELETE_ACME_CREDENTIAL, AclWriteScoped, acme_credentials::delete).audited("acme-credential.delete"),
         route(&EXPLAIN_INTENTION, AnyToken, reads::explain).scoped().needs(&["intention:read"]),
         route(&SET_HALT, OperatorWrite, sign::halt).audited("issuance.halt"),
-        route(&LIST_LEAVES, OperatorRead, leaves::list).scoped(),
+        route(&LIST_LEAVES, OperatorOrAdministrator, leaves::list).scoped(),
         route(&READ_CRLS, AnyToken, crls::read).any_namespace(),
         route(&READ_CRL_CHANGES, AnyToken, crls::changes).any_namespace(),
         route(&SUBSCRIBE_TO_CRLS, ServiceWrite, crls::subscribe).audited_if_denied("crl-subscriber.report"),
@@ -515,7 +520,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&DELETE_BUNDLE, OperatorWrite, trust_bundles::delete).audited("bundle.delete").writes(Table::Policies),
         route(&LIST_SERVICES, AnyToken, catalog::summaries::list_services).reads_catalog(&[]),
         route(&LIST_SERVICE_INSTANCES, AnyToken, catalog::summaries::list_instances).reads_catalog(&[]),
-        route(&LIST_EDGES, OperatorRead, traffic::list).scoped().lists(traffic::ROWS),
+        route(&LIST_EDGES, OperatorOrAdministrator, traffic::list).scoped().lists(traffic::ROWS),
         route(&READ_ISSUANCE_LOG, OperatorRead, issuance_log::read),
         route(&LIST_AUDIT_SERVERS, AuditRead, audit::servers).any_namespace(),
         route(&READ_AUDIT_LOG, AuditRead, audit::read).any_namespace(),

@@ -26,7 +26,6 @@ pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
     ("/v1/operator/keyring", "the gossip keyring"),
     ("/v1/operator/raft", "this Raft operation; to remove a server, use /v1/carrack/members"),
     ("/v1/operator", "this operator route"),
-    ("/v1/acl/oidc", "browser-based (OIDC) login"),
     ("/v1/acl/templated-policy", "templated policy operations other than list, read and preview"),
     ("/v1/acl", "this part of Consul's ACL API"),
     ("/v1/internal", "Consul's internal routes"),

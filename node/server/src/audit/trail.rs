@@ -19,7 +19,7 @@ use super::{
     record::{Record, UNCHANGED},
     writer::Job,
 };
-use crate::{context::ServerContext, monitoring::reports::lock};
+use crate::{context::ServerContext, monitoring::reports::lock, service::login::oidc::description::person};
 
 /// The audit policy for the requests to a route or gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,6 +147,11 @@ impl RequestTrail {
 
     /// Records that another datacenter has handled the request, and has therefore audited it.
     pub fn set_forwarded(&self) {
+        lock(&self.details).is_covered = true;
+    }
+
+    /// Records that the client will repeat the request. Only the final request gets a record.
+    pub fn set_pending(&self) {
         lock(&self.details).is_covered = true;
     }
 
@@ -287,7 +292,10 @@ pub enum Refusal {
 }
 
 fn token_actor(token: &Token, state: &State) -> Actor {
-    let subject = state.access().acl().login_subject(token.accessor).unwrap_or_default().to_owned();
+    // Only the datacenter of the login has its subject.
+    let recorded = state.access().acl().login_subject(token.accessor).map(str::to_owned);
+    let subject = recorded.or_else(|| Some(person(token, state)?.name)).unwrap_or_default();
+
     let login = token.auth_method.clone().map(|method| LoginIdentity { method, subject });
     Actor::ResolvedToken(TokenActor {
         accessor: token.accessor,

@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, Entry, Proposal, State,
     id::{FeatureLevel, NodeId},
-    login::AuthMethod,
     member::Addresses,
     plan::seal::{SealedRecord, sealed_records},
     root::NewRoot,
@@ -12,18 +11,16 @@ use carrack_authority::{
     x509::CertificateAuthority,
 };
 use carrack_base::{data_directory::NodeIdentity, keys::server_keys::ServerKeys};
-use carrack_integrations::{
-    auth::kubernetes::settings::Settings,
-    provider::{BuiltinProvider, SealRecipients},
-};
+use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
 use carrack_ports::Entropy;
 use carrack_proto::stored::backup::BackupHead;
 
-use super::secrets::{RecoveredSecrets, settings_with_token};
+use super::secrets::RecoveredSecrets;
 use crate::{
     enroll::bootstrap::FirstServer,
     leader::{seal::reseal_command, sign::SERVER_CERTIFICATE_TTL},
     reconciler::StepError,
+    service::login::auth_methods::is_stranded,
 };
 
 /// The recovered state's Raft index is the Unix time in milliseconds times this number. No cluster commits 100,000
@@ -140,14 +137,12 @@ impl RecoveredServer<'_> {
             }
         }
 
-        for (method, token) in &secrets.reviewer_tokens {
-            // An unrecoverable token stays as it is, and `status` reports it until an operator replaces it.
-            let (Some(settings), Some(token)) = (settings_with_token(method), token) else { continue };
-            let token = Some(self.keys.seal_text(token, state.cluster().reviewer_token_recipients())?);
-            let config = serde_json::to_string(&Settings { token, ..settings })?;
-            let expected = method.modified;
-            let method = Box::new(AuthMethod { config, ..method.clone() });
-            commands.push(Command::PutAuthMethod { expected, method });
+        for (secret, plaintext) in &secrets.method_secrets {
+            // A secret that cannot be recovered or rewritten stays as it is, and `status` reports it.
+            let Some(plaintext) = plaintext.as_ref().filter(|_| !is_stranded(&secret.method, state)) else { continue };
+            let sealed = self.keys.seal_text(plaintext, state.cluster().reviewer_token_recipients())?;
+            let method = Box::new(secret.method_with(sealed)?);
+            commands.push(Command::PutAuthMethod { expected: method.modified, method });
         }
         Ok(commands)
     }

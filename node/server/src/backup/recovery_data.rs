@@ -15,7 +15,7 @@ use carrack_authority::{
 };
 use carrack_base::keys::sealed_text::SealedText;
 
-use super::secrets::settings_with_token;
+use crate::service::login::method_secret::MethodSecret;
 
 /// The keys, credentials and federation role that a recovery needs. Routine activity, such as issuance and logins, must
 /// not change this value.
@@ -25,7 +25,7 @@ pub(super) struct RecoveryData {
     roots: Vec<(KeyId, RootPhase)>,
     /// The ciphertexts of the CA keys and provider settings. They also change with their recipients.
     sealed_secrets: Vec<Der>,
-    reviewer_tokens: Vec<SealedText>,
+    method_secrets: Vec<SealedText>,
     management_tokens: BTreeSet<Digest>,
     primary: Option<Name>,
     superseded_by: Option<Name>,
@@ -40,13 +40,12 @@ impl RecoveryData {
         let roots = [Ca::Mesh, Ca::Server].into_iter().flat_map(|ca| state.roots().for_ca(ca).bundle());
         let succession_key = state.roots().succession_key().and_then(|key| key.sealed_key.clone());
         let sealed_keys = sealed_records(state).filter_map(|record| record.key().cloned()).chain(succession_key);
-        let auth_methods = state.access().logins().methods();
         let datacenters = state.federation().datacenters();
 
         Self {
             roots: roots.map(|root| (root.material.id, root.phase)).collect(),
             sealed_secrets: sealed_keys.map(|key| key.ciphertext).collect(),
-            reviewer_tokens: auth_methods.filter_map(|method| settings_with_token(method)?.token).collect(),
+            method_secrets: MethodSecret::all(state).map(|secret| secret.sealed).collect(),
             management_tokens: management_tokens(state),
             primary: state.cluster().primary().cloned(),
             superseded_by: state.cluster().superseded_by().cloned(),

@@ -9,13 +9,13 @@ use carrack_authority::{
     plan::restore::{self, RestorePlan},
     restore::{RestoreChange, RestoreChunk},
 };
-use carrack_base::keys::server_keys::ServerKeysError;
-use carrack_integrations::auth::kubernetes::{Kubernetes, settings::Settings};
+use carrack_base::keys::server_keys::{ServerKeys, ServerKeysError};
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::stored::{backup::BackupHead, encoded_length};
 use uuid::Uuid;
 
-use super::{error::BackupError, file::Backup, secrets::settings_with_token};
+use super::{error::BackupError, file::Backup};
+use crate::service::login::method_secret::MethodSecret;
 
 /// The size up to which a chunk is filled with changes. It is half of the limit for a Raft command.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -40,50 +40,42 @@ pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), Back
 }
 
 /// Plans the restore of `backup` into `current`.
-pub fn plan(current: &State, backup: &State, kubernetes: &Kubernetes) -> RestorePlan {
-    restore::plan(current, backup, &|saved| Ok(with_usable_reviewer_token(saved, current, kubernetes)?))
+pub fn plan(current: &State, backup: &State, keys: &ServerKeys) -> RestorePlan {
+    restore::plan(current, backup, &|saved| Ok(with_usable_secret(saved, current, keys)?))
 }
 
-/// The reason why an auth method's reviewer token cannot be restored.
+/// The reason why an auth method's secret cannot be restored.
 #[derive(Debug, thiserror::Error)]
-enum ReviewerTokenError {
+enum MethodSecretError {
     #[error(
-        "this server joined after the backup and cannot decrypt the reviewer token; restore through an older server, \
-         or write the auth method with its ServiceAccountJWT and restore again"
+        "this server joined after the backup and cannot decrypt the {noun}; restore through an older server, or write \
+         the auth method with its {setting} and restore again"
     )]
-    Undecryptable,
+    Undecryptable { noun: &'static str, setting: &'static str },
     #[error("{}", format_chain(.0))]
     Seal(ServerKeysError),
     #[error(transparent)]
     Encode(serde_json::Error),
 }
 
-/// Returns an auth method from a backup, with a reviewer token that the current servers can decrypt.
-fn with_usable_reviewer_token(
-    saved: &AuthMethod,
-    current: &State,
-    kubernetes: &Kubernetes,
-) -> Result<AuthMethod, ReviewerTokenError> {
-    let Some(settings) = settings_with_token(saved) else { return Ok(saved.clone()) };
-    let unseal = |settings: &Settings| kubernetes.unseal_reviewer_token(&saved.name, settings).ok().flatten();
-    let existing = current.access().logins().method(&saved.name).and_then(|existing| settings_with_token(existing));
+/// Returns an auth method from a backup, with a secret that the current servers can decrypt.
+fn with_usable_secret(saved: &AuthMethod, current: &State, keys: &ServerKeys) -> Result<AuthMethod, MethodSecretError> {
+    let Some(secret) = MethodSecret::from_method(saved) else { return Ok(saved.clone()) };
+    let existing = current.access().logins().method(&saved.name).and_then(|method| MethodSecret::from_method(method));
 
-    let token = match (unseal(&settings), existing) {
-        // Encryption is randomized, so an unchanged token keeps its ciphertext and does not count as a difference.
-        (Some(token), Some(existing)) if unseal(&existing).as_ref() == Some(&token) => existing.token,
-        (Some(token), _) => {
-            let sealed = kubernetes.seal(&token, current.cluster().reviewer_token_recipients());
-            Some(sealed.map_err(ReviewerTokenError::Seal)?)
+    let sealed = match (secret.unseal(keys), existing) {
+        // Encryption is randomized, so an unchanged secret keeps its ciphertext and does not count as a difference.
+        (Some(plaintext), Some(existing)) if existing.unseal(keys).as_ref() == Some(&plaintext) => existing.sealed,
+        (Some(plaintext), _) => {
+            let recipients = current.cluster().reviewer_token_recipients();
+            keys.seal_text(&plaintext, recipients).map_err(MethodSecretError::Seal)?
         }
-        // This server joined after the backup. The current token may be sent only to the API server that it is for.
-        (None, Some(existing)) if (&existing.host, &existing.ca) == (&settings.host, &settings.ca) => existing.token,
-        (None, _) => {
-            return Err(ReviewerTokenError::Undecryptable);
-        }
+        // This server joined after the backup. The current secret may be sent only to the party that it is for.
+        (None, Some(existing)) if existing.has_same_destination(&secret) => existing.sealed,
+        (None, _) => return Err(MethodSecretError::Undecryptable { noun: secret.noun(), setting: secret.setting() }),
     };
 
-    let config = serde_json::to_string(&Settings { token, ..settings }).map_err(ReviewerTokenError::Encode)?;
-    Ok(AuthMethod { config, ..saved.clone() })
+    secret.method_with(sealed).map_err(MethodSecretError::Encode)
 }
 
 /// Returns the commands that stage and then commit `changes`, which were planned from `current`. `restore` must be

@@ -3,7 +3,6 @@
 
 use carrack_authority::{
     State,
-    login::{AuthMethod, KUBERNETES},
     plan::seal::{SealedRecord, sealed_records},
     root::SealedKey,
     x509::CertificateFacts,
@@ -11,26 +10,19 @@ use carrack_authority::{
 use carrack_base::keys::{
     sealing::{Sealer, SealingIdentity},
     secret::KeyFactory,
+    server_keys::ServerKeys,
 };
-use carrack_integrations::{
-    auth::kubernetes::{Kubernetes, settings::Settings},
-    provider::BuiltinProvider,
-};
+use carrack_integrations::provider::BuiltinProvider;
 use zeroize::Zeroizing;
 
 use super::{error::BackupError, file::Backup};
-
-/// Returns the settings of a Kubernetes auth method that has a sealed reviewer token.
-pub(super) fn settings_with_token(method: &AuthMethod) -> Option<Settings> {
-    let settings = (method.kind == KUBERNETES).then(|| Settings::from_stored(&method.config).ok()).flatten();
-    settings.filter(|settings| settings.token.is_some())
-}
+use crate::service::login::method_secret::MethodSecret;
 
 /// Decrypts every sealed secret in `state` with this server's key.
 pub(super) fn unseal_on_server(
     state: &State,
     builtin: &BuiltinProvider,
-    kubernetes: &Kubernetes,
+    keys: &ServerKeys,
 ) -> Result<Vec<Zeroizing<Vec<u8>>>, BackupError> {
     let mut secrets = Vec::new();
     for record in sealed_records(state) {
@@ -38,12 +30,11 @@ pub(super) fn unseal_on_server(
         secrets.extend(secret.map_err(|error| BackupError::Save(error.into()))?);
     }
 
-    for method in state.access().logins().methods() {
-        let Some(settings) = settings_with_token(method) else { continue };
-        // One unusable reviewer token must not prevent backups of the CA. The Kubernetes client logs the error, and
-        // `snapshot inspect --recovery-key` reports the token as unrecoverable.
-        if let Ok(Some(token)) = kubernetes.unseal_reviewer_token(&method.name, &settings) {
-            secrets.push(Zeroizing::new(token.as_bytes().to_vec()));
+    for secret in MethodSecret::all(state) {
+        // One unusable secret must not prevent backups of the CA. The error is logged, and
+        // `snapshot inspect --recovery-key` reports the secret as unrecoverable.
+        if let Some(plaintext) = secret.unseal(keys) {
+            secrets.push(Zeroizing::new(plaintext.as_bytes().to_vec()));
         }
     }
     Ok(secrets)
@@ -53,10 +44,17 @@ pub(super) fn unseal_on_server(
 pub struct RecoveredSecrets {
     /// The CA keys and provider settings, each with its plaintext.
     pub keys: Vec<(SealedRecord, Zeroizing<Vec<u8>>)>,
-    /// The Kubernetes auth methods that have a reviewer token, each with that token if it is recoverable.
-    pub reviewer_tokens: Vec<(AuthMethod, Option<Zeroizing<String>>)>,
+    /// The secrets of auth methods, each with its plaintext if it is recoverable.
+    pub method_secrets: Vec<(MethodSecret, Option<Zeroizing<String>>)>,
     /// The private half of the succession key, if the backup has one.
     pub succession_key: Option<Zeroizing<Vec<u8>>>,
+}
+
+impl RecoveredSecrets {
+    /// Returns the secrets of auth methods that the recovery key cannot decrypt.
+    pub fn unrecoverable(&self) -> impl Iterator<Item = &MethodSecret> {
+        self.method_secrets.iter().filter(|(_, plaintext)| plaintext.is_none()).map(|(secret, _)| secret)
+    }
 }
 
 /// Decrypts the secrets of `backup`, whose state is `state`, with any of `identities`. Fails unless every CA key
@@ -67,7 +65,7 @@ pub fn recover(
     sealer: &dyn Sealer,
     key_factory: &dyn KeyFactory,
 ) -> Result<RecoveredSecrets, BackupError> {
-    let mut recovered = RecoveredSecrets { keys: Vec::new(), reviewer_tokens: Vec::new(), succession_key: None };
+    let mut recovered = RecoveredSecrets { keys: Vec::new(), method_secrets: Vec::new(), succession_key: None };
     let unseal = |sealed: &SealedKey, name: String| {
         let recipients = sealed.recovery.clone().ok_or(BackupError::NoRecipient)?;
         let secret = identities.iter().find_map(|identity| sealer.unseal(sealed.ciphertext.as_bytes(), identity).ok());
@@ -95,11 +93,10 @@ pub fn recover(
     let succession_key = state.roots().succession_key().and_then(|key| key.sealed_key.as_ref());
     recovered.succession_key = succession_key.map(|sealed| unseal(sealed, "the succession key".into())).transpose()?;
 
-    for method in state.access().logins().methods() {
-        let Some(sealed) = settings_with_token(method).and_then(|settings| settings.token) else { continue };
-        let token = identities.iter().find_map(|identity| sealed.unseal(sealer, identity).ok());
-        let token = token.filter(|token| backup.is_authenticated_by(token.as_bytes()));
-        recovered.reviewer_tokens.push((AuthMethod::clone(method), token));
+    for secret in MethodSecret::all(state) {
+        let plaintext = identities.iter().find_map(|identity| secret.sealed.unseal(sealer, identity).ok());
+        let plaintext = plaintext.filter(|text| backup.is_authenticated_by(text.as_bytes()));
+        recovered.method_secrets.push((secret, plaintext));
     }
     Ok(recovered)
 }

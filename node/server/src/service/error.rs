@@ -34,10 +34,13 @@ pub enum ServiceError {
     /// No binding rule grants anything to an authenticated login.
     #[error("{0}")]
     NoBindingRule(String),
+    /// A sign-in must name one of the namespaces in which the person has grants.
+    #[error("{PERMISSION_DENIED}{message}")]
+    NamespaceChoice { message: String, choices: Vec<String> },
     /// The identity provider or Kubernetes API server of an auth method is unavailable.
     #[error("{0}")]
     PlatformUnavailable(String),
-    /// Too many logins are waiting for their platform.
+    /// Too many logins are waiting for their platform, or a client has exceeded the rate limit for sign-ins.
     #[error("{RATE_LIMITED}")]
     Busy,
     /// The request conflicts with a concurrent change or with the current state.

@@ -11,8 +11,10 @@ pub mod initial;
 pub mod jwt_warnings;
 pub mod kubernetes;
 pub mod leave;
+pub mod method_secret;
 pub mod namespace_references;
 pub mod node_pods;
+pub mod oidc;
 pub mod pod;
 pub mod pod_agent;
 mod selector_fields;
@@ -166,10 +168,23 @@ async fn create_token(
     description: String,
     scope: LoginScope<'_>,
 ) -> Result<LoginResult, ServiceError> {
+    let evaluated = evaluate_rules(session.server(), view.state(), method, &proof.fields);
+    create_token_from_rules(session, view, method, proof, &evaluated, description, scope).await
+}
+
+/// Creates a token with the grants of binding rules that are already evaluated.
+async fn create_token_from_rules(
+    session: &dyn Session,
+    view: &SessionView,
+    method: &AuthMethod,
+    proof: VerifiedIdentity,
+    evaluated: &[RuleEvaluation],
+    description: String,
+    scope: LoginScope<'_>,
+) -> Result<LoginResult, ServiceError> {
     let name = &method.name;
     let subject = proof.set_as_actor(session, name);
-    let evaluated = evaluate_rules(session.server(), view.state(), method, &proof.fields);
-    let (permissions, namespace) = bind_permissions(view.state(), method, &proof, &evaluated, scope.role)?;
+    let (permissions, namespace) = bind_permissions(view.state(), method, &proof, evaluated, scope.role)?;
 
     // Ignore `default`: Consul clients send the auth method's namespace here, which is always `default`.
     let requested = scope.namespace.filter(|requested| !requested.is_default());
@@ -206,7 +221,7 @@ async fn create_token(
     let command = if !view.state().cluster().supports(AUDIT) {
         AclObject::Token(token.clone()).into_command(Revision::default())
     } else if let Some(attributes) = attributes {
-        let mut grants = extension::grants(&evaluated);
+        let mut grants = extension::grants(evaluated);
         grants.retain(|grant| extension::has_grant(&token, grant));
         let login = Login { attributes, grants, evaluated: Revision(view.state().index()) };
         let new_login = Box::new(NewLogin { token: token.clone(), subject, login });

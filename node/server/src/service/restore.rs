@@ -78,9 +78,9 @@ impl VerifiedBackup {
 
         let head = self.head.clone();
         let saved = self.state.clone();
-        let kubernetes = server.kubernetes.clone();
+        let keys = server.keys.clone();
         let compare = move || {
-            let plan = backup::restore::plan(&current, &saved, &kubernetes);
+            let plan = backup::restore::plan(&current, &saved, &keys);
             let summary = summarize(&head, &current, plan.differences);
             let commands = backup::restore::commands(&current, restore_id, plan.changes)?;
             Ok(PlannedRestore { summary, commands })

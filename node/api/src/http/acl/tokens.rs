@@ -271,6 +271,11 @@ pub(crate) async fn new_token_response(
     secret: &Uuid,
     index: u64,
 ) -> Reply<TokenEntry> {
+    Ok(request.json(&new_token_entry(request, token, secret, index).await)?.with_no_store())
+}
+
+/// Renders the token that the log entry at `index` created, with its secret.
+pub(crate) async fn new_token_entry(request: &RequestContext, token: Token, secret: &Uuid, index: u64) -> TokenEntry {
     let applied = request.state_after(index).await;
     let stored = applied.as_ref().and_then(|applied| applied.state.access().acl().token(token.accessor, request.now()));
     let entry = match (&applied, stored) {
@@ -280,7 +285,7 @@ pub(crate) async fn new_token_response(
             token_entry(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
         }
     };
-    Ok(request.json(&with_secret(entry, secret))?.with_no_store())
+    with_secret(entry, secret)
 }
 
 fn accessor(request: &RequestContext) -> Result<AccessorId, HttpError> {

@@ -4,12 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    login::KUBERNETES,
     plan::{seal::sealed_records, server_ca::lacks_succession_key},
 };
 use carrack_base::{keys::sealing::Recipient, log};
 use carrack_client::backup::{RecoveryKeyRequest, RecoveryKeyResponse};
-use carrack_integrations::auth::kubernetes::settings::Settings;
+use carrack_server::service::login::method_secret::MethodSecret;
 use tokio::time::{Instant, sleep};
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
@@ -51,15 +50,12 @@ fn describe(state: &State) -> RecoveryKeyResponse {
     let keys = sealed_records(state).filter(|record| record.key().is_some_and(|key| key.recovery.as_ref() != current));
 
     let recipients = state.cluster().reviewer_token_recipients();
-    let tokens = state.access().logins().methods().filter(|method| method.kind == KUBERNETES).filter(|method| {
-        Settings::from_stored(&method.config)
-            .is_ok_and(|settings| settings.token.is_some_and(|token| !token.is_for(&recipients)))
-    });
-    let tokens = tokens.map(|method| format!("the reviewer token of the auth method `{}`", method.name));
+    let outdated = MethodSecret::all(state).filter(|secret| !secret.sealed.is_for(&recipients));
+    let method_secrets = outdated.map(|secret| secret.describe());
 
     let succession_key = lacks_succession_key(state).then(|| "the succession key".to_owned());
     RecoveryKeyResponse {
         recipients: state.cluster().recovery_recipients().map(str::to_owned).collect(),
-        pending: keys.map(|record| record.to_string()).chain(tokens).chain(succession_key).collect(),
+        pending: keys.map(|record| record.to_string()).chain(method_secrets).chain(succession_key).collect(),
     }
 }

@@ -7,8 +7,9 @@ use carrack_authority::{
 use carrack_client::acl::{AuthMethodRequest, MethodEntry};
 use carrack_integrations::auth::kubernetes::KUBERNETES;
 use carrack_server::service::login::{
-    auth_methods::{MethodDraft, method_list_entry, read_config},
-    kubernetes::{self, stored_settings},
+    auth_methods::{MethodDraft, display_config, method_list_entry},
+    kubernetes,
+    method_secret::MethodSecret,
 };
 
 use crate::http::{
@@ -104,7 +105,7 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
     Ok(request.json(&entry)?.with_no_store())
 }
 
-/// Returns an auth method with its settings. A reviewer token is included only if the caller may write the auth method,
+/// Returns an auth method with its settings. Their secret is included only if the caller may write the auth method,
 /// and the audit log then records the disclosure.
 async fn entry_for_caller(
     request: &RequestContext,
@@ -112,24 +113,16 @@ async fn entry_for_caller(
     method: &AuthMethod,
     state: &State,
 ) -> Result<MethodEntry, HttpError> {
-    let entry = |config| MethodEntry { config: Some(config), ..method_list_entry(method, state) };
-    if method.kind != KUBERNETES {
-        return Ok(entry(read_config(method)?));
-    }
-
-    let settings = stored_settings(method)?;
     let may_read = view.has_acl_access(DEFAULT_NAMESPACE, true);
-    let token = if may_read {
-        request.api_state.context.kubernetes.unseal_reviewer_token(&method.name, &settings).ok().flatten()
-    } else {
-        None
-    };
+    let secret = MethodSecret::from_method(method).filter(|_| may_read);
+    let plaintext = secret.and_then(|secret| secret.unseal(&request.api_state.context.keys));
 
-    if token.is_some() {
+    if plaintext.is_some() {
         let target = ("auth-method/{name}", method.name.to_string());
         let recorded = request.trail.record_disclosure(&request.api_state.context, "auth-method.read-secret", target);
         recorded.await.map_err(map_propose_error)?;
     }
 
-    Ok(entry(kubernetes::config(&settings, token.as_ref().map(|token| token.as_str()))?))
+    let config = display_config(method, plaintext.as_ref().map(|text| text.as_str()))?;
+    Ok(MethodEntry { config: Some(config), ..method_list_entry(method, state) })
 }

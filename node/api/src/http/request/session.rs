@@ -61,6 +61,7 @@ impl From<ServiceError> for HttpError {
             ServiceError::PermissionDenied(text) => Self::PermissionDenied(text),
             ServiceError::NoAuthMethod(name) => Self::NoAuthMethod(name),
             ServiceError::NoBindingRule(text) => Self::NoBindingRule(text),
+            ServiceError::NamespaceChoice { message, choices } => Self::NamespaceChoice { message, choices },
             ServiceError::PlatformUnavailable(text) => Self::PlatformUnavailable(text),
             ServiceError::Busy => Self::RateLimited { retry_after: RETRY_AFTER },
             ServiceError::Conflict(text) => Self::Conflict(text),

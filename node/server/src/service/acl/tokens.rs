@@ -20,7 +20,7 @@ use super::{
     links::{Identities, LinkRef, identities, links, namespace, policies, roles},
     written_form,
 };
-use crate::service::{ServiceError, parse_uuid};
+use crate::service::{ServiceError, login::oidc, parse_uuid};
 
 /// The minimum TTL of an expiring token. It matches Consul's `ACLTokenMinExpirationTTL`.
 const EXPIRATION_MIN: Duration = Duration::from_secs(60);
@@ -134,6 +134,7 @@ impl TokenDraft {
         if self.auth_method.is_some() && self.auth_method.as_deref() != auth_method {
             return Err(invalid(format!("Cannot change AuthMethod of {}", former.accessor)));
         }
+        oidc::description::check_update(former, &self.description)?;
 
         let namespace = state.access().namespace_of(former);
         if self.namespace.is_some_and(|requested| requested != namespace) {

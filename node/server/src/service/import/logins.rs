@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use carrack_authority::{
     acl::annotations::{AclObject, AclObjectId},
     import::ImportKey,
-    login::KUBERNETES,
+    login::{KUBERNETES, OIDC},
     spiffe::Name,
 };
 use serde_json::{Value, json};
@@ -53,6 +53,12 @@ impl Planner<'_> {
     fn auth_method(&mut self, mut object: Value) -> Result<(), Refusal> {
         if !is_default(&object, "Namespace") {
             return Err(Refusal::Skip("carrack has auth methods only in the `default` namespace".into()));
+        }
+
+        if object["Type"] == OIDC {
+            let reason = "auth methods of Type `oidc` are not imported; register carrack with the provider, and create \
+                the method as in docs/guides/sign-in.md";
+            return Err(Refusal::Skip(reason.into()));
         }
 
         let stored = Name::parse("auth method", text(&object, "Name")).ok();

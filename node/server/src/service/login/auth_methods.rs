@@ -6,7 +6,7 @@ use carrack_authority::{
     State,
     acl::annotations::{AclObjectId, WrittenForm},
     id::Revision,
-    login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule},
+    login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule, OIDC},
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_base::{config::duration, json_body};
@@ -14,12 +14,13 @@ use carrack_client::{
     acl::{AuthMethodRequest, MethodEntry, NamespaceRuleEntry},
     cluster::EmptyRequest,
 };
-use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::KUBERNETES};
+use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::KUBERNETES, oidc::SettingsDraft as OidcSettingsDraft};
 use serde_json::Value;
 
 use super::{
     jwt_warnings,
     kubernetes::{self, SettingsDraft},
+    oidc::{self, method::OidcDraft},
     quoted,
     selector_fields::check_level,
     unix::UNIX,
@@ -38,7 +39,7 @@ use crate::{
 };
 
 /// The auth method type that verifies tokens with public keys.
-const JWT: &str = "jwt";
+pub(super) const JWT: &str = "jwt";
 
 /// The allowed range of `MaxTokenTTL`, which is Consul's range for token expiration.
 const TTL_MIN: Duration = Duration::from_secs(60);
@@ -69,13 +70,23 @@ pub fn method_list_entry(method: &AuthMethod, state: &State) -> MethodEntry {
     }
 }
 
-/// Includes the settings, but never the reviewer token. Settings that cannot be parsed are omitted.
+/// Includes the settings, but never their secret. Settings that cannot be parsed are omitted.
 pub fn method_entry(method: &AuthMethod, state: &State) -> MethodEntry {
-    let config = match &*method.kind {
-        KUBERNETES => kubernetes::stored_settings(method).and_then(|settings| kubernetes::config(&settings, None)),
+    MethodEntry { config: display_config(method, None).ok(), ..method_list_entry(method, state) }
+}
+
+/// Returns the settings as the API shows them. Without `secret`, a stored secret is shown as hidden.
+pub fn display_config(method: &AuthMethod, secret: Option<&str>) -> Result<Value, ServiceError> {
+    match &*method.kind {
+        KUBERNETES => kubernetes::config(&kubernetes::stored_settings(method)?, secret),
+        OIDC => Ok(oidc::method::stored_settings(method)?.to_display(secret)),
         _ => read_config(method),
-    };
-    MethodEntry { config: config.ok(), ..method_list_entry(method, state) }
+    }
+}
+
+/// Returns whether a former primary has kept this auth method for global tokens. It can neither use nor update it.
+pub fn is_stranded(method: &AuthMethod, state: &State) -> bool {
+    method.is_global && state.cluster().primary().is_some()
 }
 
 /// Parses an auth method's `NamespaceRules` from a request.
@@ -110,16 +121,34 @@ pub fn read_config(method: &AuthMethod) -> Result<Value, ServiceError> {
     })
 }
 
-fn invalid_method(text: String) -> ServiceError {
+pub(super) fn invalid_method(text: String) -> ServiceError {
     ServiceError::Invalid(format!("Invalid Auth Method: {text}"))
 }
 
 /// An auth method as submitted by a client.
 pub struct MethodDraft {
     method: AuthMethod,
-    /// The settings of a `kubernetes` auth method. They have not been stored in `method` yet.
-    kubernetes: Option<SettingsDraft>,
+    settings: PendingSettings,
     pub form: WrittenForm,
+}
+
+/// Settings that are not in the auth method yet, because their secret must be sealed first.
+enum PendingSettings {
+    None,
+    Kubernetes(Box<SettingsDraft>),
+    Oidc(Box<OidcDraft>),
+}
+
+impl PendingSettings {
+    /// Validates the `Config` of an auth method of the type `kind`.
+    fn read(kind: &str, config: Value, has_locality: bool) -> Result<Self, ServiceError> {
+        Ok(match kind {
+            KUBERNETES => Self::Kubernetes(Box::new(SettingsDraft::read(config)?)),
+            OIDC => Self::Oidc(Box::new(OidcDraft { settings: OidcSettingsDraft::read(config)?, has_locality })),
+            UNIX => json_body::from_value("Config", config).map(|EmptyRequest {}| Self::None)?,
+            _ => JwtMethod::check(config).map(|()| Self::None)?,
+        })
+    }
 }
 
 impl MethodDraft {
@@ -136,11 +165,13 @@ impl MethodDraft {
         let method = self.build(context, state)?;
         let warning = match &*method.kind {
             KUBERNETES => kubernetes::check_reviewer(context, &method).await?,
+            OIDC => oidc::warnings::on_write(context, &method).await?,
             _ => jwt_warnings::on_write(&method),
         };
 
         // The platform's warning goes last, because it may end with a Kubernetes manifest to apply.
         let mut warnings = pattern_warnings::for_auth_method(&method);
+        warnings.extend(oidc::warnings::for_shared_provider(state, &method));
         warnings.extend(warning);
 
         Ok((method, (!warnings.is_empty()).then(|| warnings.join("\n"))))
@@ -148,10 +179,14 @@ impl MethodDraft {
 
     /// Builds the auth method without contacting its platform.
     pub fn build(self, context: &ServerContext, state: &State) -> Result<AuthMethod, ServiceError> {
-        let Self { mut method, kubernetes, .. } = self;
-        if let Some(settings) = kubernetes {
-            settings.apply(context, state, &mut method)?;
+        let Self { mut method, settings, .. } = self;
+        match settings {
+            PendingSettings::None => {}
+            PendingSettings::Kubernetes(settings) => settings.apply(context, state, &mut method)?,
+            PendingSettings::Oidc(settings) => settings.apply(context, state, &mut method)?,
         }
+
+        oidc::method::check_adopted_tokens(state, &method)?;
         check_namespace_rules(state, &method)?;
         Ok(method)
     }
@@ -167,14 +202,14 @@ impl MethodDraft {
         let namespace_rules = namespace_rules(request.namespace_rules)?;
         let name = resolve_name(name.as_deref(), existing_name)?;
         let kind = known_kind(kind)?;
-        if !matches!(&*kind, KUBERNETES | UNIX) {
+        if kind == JWT {
             JwtMethod::remove_empty_browser_settings(&mut config);
         }
 
         let method = AuthMethod {
             name,
             namespace_rules,
-            config: if kind == KUBERNETES { String::new() } else { config.to_string() },
+            config: if matches!(&*kind, KUBERNETES | OIDC) { String::new() } else { config.to_string() },
             kind,
             display_name,
             description,
@@ -193,17 +228,14 @@ impl MethodDraft {
             modified: Revision::default(),
         };
         if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
-            let text = "MaxTokenTTL must be from 1m to 24h, or omitted; without it, a login token stays valid for as \
-                long as the workload renews its certificate";
-            return Err(invalid_method(text.into()));
+            let lifetime = if method.kind == OIDC { "8h" } else { "as long as the workload renews its certificate" };
+            return Err(invalid_method(format!(
+                "MaxTokenTTL must be from 1m to 24h, or omitted; without it, a login token stays valid for {lifetime}"
+            )));
         }
 
-        let kubernetes = match &*method.kind {
-            KUBERNETES => Some(SettingsDraft::read(config)?),
-            UNIX => json_body::from_value("Config", config).map(|EmptyRequest {}| None)?,
-            _ => JwtMethod::check(config).map(|()| None)?,
-        };
-        Ok(Self { method, kubernetes, form })
+        let settings = PendingSettings::read(&method.kind, config, locality.is_some())?;
+        Ok(Self { method, settings, form })
     }
 }
 
@@ -223,14 +255,15 @@ fn resolve_name(requested: Option<&str>, existing_name: Option<&Name>) -> Result
 
 fn known_kind(kind: Option<String>) -> Result<String, ServiceError> {
     match kind.as_deref() {
-        Some(kind @ (JWT | KUBERNETES | UNIX)) => Ok(kind.into()),
-        Some(kind @ ("oidc" | "aws-iam")) => Err(ServiceError::Unsupported(format!(
+        Some(kind @ (JWT | KUBERNETES | OIDC | UNIX)) => Ok(kind.into()),
+        Some(kind @ "aws-iam") => Err(ServiceError::Unsupported(format!(
             "auth methods of Type `{kind}` are not supported; use `kubernetes` to verify tokens with a Kubernetes \
              API server, or `jwt` to verify platform-signed tokens with public keys"
         ))),
-        Some(kind) => {
-            Err(invalid_method(format!("unknown Type {}; expected `kubernetes`, `jwt` or `unix`", quoted(kind))))
-        }
-        None => Err(invalid_method("Type is required: set it to `kubernetes`, `jwt` or `unix`".into())),
+        Some(kind) => Err(invalid_method(format!(
+            "unknown Type {}; expected `kubernetes`, `jwt`, `oidc` or `unix`",
+            quoted(kind)
+        ))),
+        None => Err(invalid_method("Type is required: set it to `kubernetes`, `jwt`, `oidc` or `unix`".into())),
     }
 }

@@ -7,7 +7,7 @@ use carrack_authority::{
         namespace::split,
     },
     id::Revision,
-    login::{BindKind, BindingRule, KUBERNETES},
+    login::{BindKind, BindingRule, KUBERNETES, OIDC},
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_client::acl::{BindingRuleRequest, NODE_TEMPLATE, RuleEntry, SERVICE_TEMPLATE, TemplateVariables};
@@ -38,9 +38,13 @@ pub fn rule_warning(rule: &BindingRule, state: &State) -> Option<String> {
     let is_unix = state.access().logins().method(&rule.method).is_some_and(|method| method.kind == UNIX);
     let any_program = (is_unix && rule.selector.is_empty()).then(|| ANY_PROGRAM_WARNING.to_owned());
 
+    let is_oidc = state.access().logins().method(&rule.method).is_some_and(|method| method.kind == OIDC);
+    let any_account = (is_oidc && rule.selector.is_empty()).then(|| ANY_ACCOUNT_WARNING.to_owned());
+    // A person with grants in several namespaces chooses one.
+    let conflict = namespace_conflict_warning(rule, state).filter(|_| !is_oidc);
+
     let mut warnings = pattern_warnings::for_binding_rule(rule);
-    warnings
-        .extend([any_namespace, any_program, deleted, namespace_conflict_warning(rule, state)].into_iter().flatten());
+    warnings.extend([any_namespace, any_program, any_account, deleted, conflict].into_iter().flatten());
     (!warnings.is_empty()).then(|| warnings.join("; and "))
 }
 
@@ -59,6 +63,9 @@ const ANY_NAMESPACE_WARNING: &str = "the binding rule matches service accounts i
 const ANY_PROGRAM_WARNING: &str = "the binding rule has no Selector, so it matches every program that can connect to \
     the socket of any agent that uses this auth method; restrict it with a Selector such as \
     `unix.user == www-data and node.name == web-1`";
+
+const ANY_ACCOUNT_WARNING: &str = "the binding rule has no Selector, so it admits every account that can sign in at \
+    the provider; restrict it with a Selector such as `operators in list.groups`";
 
 pub fn rule_entry(rule: &BindingRule, state: &State) -> RuleEntry {
     let form = written_form::stored(state, &AclObjectId::BindingRule(rule.id));

@@ -1,12 +1,19 @@
 //! Converts the auth methods in a backup to the request bodies that create them in another datacenter.
 
-use carrack_authority::{login::AuthMethod, spiffe::Name};
+use carrack_authority::{
+    login::{AuthMethod, OIDC},
+    spiffe::Name,
+};
 use serde_json::{Value, json};
 
-use super::{auth_methods::method_entry, binding_rules::rule_entry, kubernetes, unix::UNIX};
+use super::{
+    auth_methods::{display_config, method_entry},
+    binding_rules::rule_entry,
+    unix::UNIX,
+};
 use crate::{backup::recover::UnlockedBackup, service::ServiceError};
 
-/// The request bodies for one auth method and its binding rules. `method` may contain a reviewer token.
+/// The request bodies for one auth method and its binding rules. `method` may contain its secret.
 pub struct ExportedMethod {
     pub name: Name,
     pub method: Value,
@@ -24,9 +31,12 @@ fn export(backup: &UnlockedBackup, method: &AuthMethod) -> Result<ExportedMethod
     let name = method.name.clone();
 
     let mut body = json!(method_entry(method, state));
-    if let Some((_, token)) = backup.secrets.reviewer_tokens.iter().find(|(owner, _)| owner.name == name) {
-        let token = token.as_ref().map(|token| token.as_str());
-        body["Config"] = kubernetes::config(&kubernetes::stored_settings(method)?, token)?;
+    if let Some((_, plaintext)) = backup.secrets.method_secrets.iter().find(|(secret, _)| secret.method.name == name) {
+        body["Config"] = display_config(method, plaintext.as_ref().map(|text| text.as_str()))?;
+    }
+    if method.kind == OIDC && !method.is_global {
+        // A primary would default to global tokens.
+        body["TokenLocality"] = json!("local");
     }
 
     let rules = state.access().logins().rules().filter(|rule| rule.method == name).map(|rule| {

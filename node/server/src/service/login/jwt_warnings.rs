@@ -24,7 +24,7 @@ pub fn problems(state: &State) -> Vec<String> {
 
 /// Returns the settings of a `jwt` auth method. Unreadable settings produce no warning here, because every login with
 /// that method reports the error.
-fn jwt_settings(method: &AuthMethod) -> Option<Box<JwtMethod>> {
+pub(super) fn jwt_settings(method: &AuthMethod) -> Option<Box<JwtMethod>> {
     match Platform::for_method(method) {
         Ok(Platform::Jwt(settings)) => Some(settings),
         _ => None,

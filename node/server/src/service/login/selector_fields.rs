@@ -22,7 +22,8 @@ impl Platform {
     /// Returns whether the auth method provides the variable of a comparison.
     pub(super) fn provides(&self, names: &[String], test: &Comparison) -> bool {
         // `"name" in value` tests whether a JWT has a mapped claim.
-        let is_presence_test = matches!((self, test), (Self::Jwt(_), Comparison::Contains(_))) && names == ["value"];
+        let is_presence_test =
+            matches!((self, test), (Self::Jwt(_) | Self::Oidc(_), Comparison::Contains(_))) && names == ["value"];
         is_presence_test || self.has_variable(&names.join("."))
     }
 

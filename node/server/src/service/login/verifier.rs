@@ -4,7 +4,7 @@
 use carrack_authority::{
     State,
     audit::{Actor, LoginIdentity},
-    login::{AuthMethod, SUBJECT_BYTES_MAX},
+    login::{AuthMethod, OIDC, SUBJECT_BYTES_MAX},
     redacted::Redacted,
     spiffe::Name,
     stable_text::PLATFORM_AUTH_METHOD,
@@ -14,13 +14,14 @@ use carrack_integrations::auth::{
     binding_rules::expand_bind_name,
     jwt::{JwtMethod, key_cache::VerifyError},
     kubernetes::{ANNOTATION, KUBERNETES, KubernetesError, ReviewedIdentity, account::Account, settings::Settings},
+    oidc::Settings as OidcSettings,
     selector_cache::SelectorCache,
 };
 use serde_json::{Value, json};
 
 use super::{
-    auth_methods::read_config,
-    kubernetes,
+    auth_methods::{JWT, read_config},
+    kubernetes, oidc,
     unix::{UNIX, UNIX_VARIABLES},
 };
 use crate::{
@@ -36,6 +37,8 @@ const KUBERNETES_VARIABLES: [&str; 6] =
 pub(super) enum Platform {
     Jwt(Box<JwtMethod>),
     Kubernetes(Box<Settings>),
+    /// An OpenID provider at which people sign in.
+    Oidc(Box<OidcSettings>),
     /// Unix peer credentials from the kernel of an agent's host.
     Unix,
 }
@@ -57,7 +60,11 @@ impl Platform {
         match &*method.kind {
             KUBERNETES => kubernetes::stored_settings(method).map(|settings| Self::Kubernetes(Box::new(settings))),
             UNIX => Ok(Self::Unix),
-            _ => Ok(Self::Jwt(Box::new(JwtMethod::read(read_config(method)?)?))),
+            OIDC => Ok(Self::Oidc(Box::new(oidc::method::stored_settings(method)?))),
+            JWT => Ok(Self::Jwt(Box::new(JwtMethod::read(read_config(method)?)?))),
+            kind => {
+                Err(ServiceError::Internal(format!("the auth method `{}` has the unknown type `{kind}`", method.name)))
+            }
         }
     }
 
@@ -65,6 +72,7 @@ impl Platform {
     pub(super) fn variables(&self) -> Vec<String> {
         match self {
             Self::Jwt(method) => method.variables(),
+            Self::Oidc(settings) => settings.variables(),
             Self::Kubernetes(_) => KUBERNETES_VARIABLES.map(Into::into).into(),
             Self::Unix => UNIX_VARIABLES.map(Into::into).into(),
         }
@@ -107,7 +115,7 @@ impl Platform {
     /// Returns the phrase that introduces the list of available variables in an error message.
     pub(super) const fn variables_intro(&self) -> &'static str {
         match self {
-            Self::Jwt(_) => "variables available from the auth method's ClaimMappings",
+            Self::Jwt(_) | Self::Oidc(_) => "variables available from the auth method's ClaimMappings",
             Self::Kubernetes(_) => "variables available for Kubernetes logins",
             Self::Unix => "variables available for Unix socket logins",
         }
@@ -124,6 +132,15 @@ impl Platform {
             return Err(ServiceError::Invalid(format!(
                 "the auth method `{}` uses Unix peer credentials and does not accept bearer tokens; programs log in \
                  by connecting to their agent's socket (listen.socket)",
+                method.name
+            )));
+        }
+
+        // An ID token proves nothing outside of the sign-in that requested it.
+        if matches!(self, Self::Oidc(_)) {
+            return Err(ServiceError::Invalid(format!(
+                "the auth method `{}` has the type `{OIDC}` and does not accept bearer tokens; people sign in with \
+                 `carrack login --oidc`, and workloads need an auth method of type `{JWT}`",
                 method.name
             )));
         }
@@ -146,7 +163,9 @@ impl Platform {
                     settings,
                 ))
             }
-            Self::Unix => Err(ServiceError::Internal("a unix auth method cannot verify a bearer token".into())),
+            Self::Unix | Self::Oidc(_) => {
+                Err(ServiceError::Internal("this auth method cannot verify a bearer token".into()))
+            }
         }
     }
 }

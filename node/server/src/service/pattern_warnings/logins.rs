@@ -1,11 +1,11 @@
 //! Finds patterns in auth methods and binding rules.
 
 use carrack_authority::{
-    login::{AuthMethod, BindingRule, KUBERNETES, UNIX},
+    login::{AuthMethod, BindingRule, KUBERNETES, OIDC, UNIX},
     pattern_hints::{limit_warnings, looks_like_pattern},
     redacted::Redacted,
 };
-use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::settings::Settings};
+use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::settings::Settings, oidc};
 
 use super::expressions::for_selector;
 use crate::service::login::auth_methods::read_config;
@@ -20,6 +20,7 @@ pub fn for_auth_method(method: &AuthMethod) -> Vec<String> {
     let settings_warnings = match method.kind.as_str() {
         UNIX => None,
         KUBERNETES => Settings::from_stored(&method.config).ok().as_ref().map(check_kubernetes),
+        OIDC => oidc::Settings::from_stored(&method.config).ok().as_ref().map(check_oidc),
         _ => read_config(method).ok().and_then(|config| JwtMethod::read(config).ok()).as_ref().map(check_jwt),
     };
 
@@ -52,6 +53,13 @@ fn check_jwt(settings: &JwtMethod) -> Vec<String> {
     }
 
     warnings
+}
+
+fn check_oidc(settings: &oidc::Settings) -> Vec<String> {
+    let advice = "write each complete URI as a separate element of the list";
+    // Brackets and question marks are ordinary parts of a URI.
+    let patterns = settings.redirect_uris().iter().filter(|uri| uri.contains(['*', ',']));
+    patterns.map(|uri| describe("AllowedRedirectURIs", uri, advice)).collect()
 }
 
 fn check_kubernetes(settings: &Settings) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Lists the records that a new primary does not receive from the old one.
 
-use carrack_authority::{State, levels::ROTATION_SETTINGS, state::JoinerKind};
+use carrack_authority::{State, levels::ROTATION_SETTINGS, login::OIDC, state::JoinerKind};
 
 const PENDING_CSR: &str = "a pending root CSR and its key; create a new one with `carrack ca csr`";
 const FEDERATION_TOKENS: &str = "unused federation tokens; create new ones";
@@ -55,9 +55,13 @@ pub fn of_primary(state: &State) -> Vec<String> {
     }
 
     for method in state.access().logins().methods().filter(|method| method.is_global) {
+        let advice = if method.kind == OIDC {
+            "create it again in the new primary, so that people can sign in"
+        } else {
+            "give its workloads a local method first"
+        };
         losses.push(format!(
-            "the auth method `{}`, which creates global tokens and works only in a primary; give its workloads a \
-             local method first",
+            "the auth method `{}`, which creates global tokens and works only in a primary; {advice}",
             method.name
         ));
     }

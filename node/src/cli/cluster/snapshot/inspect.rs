@@ -126,11 +126,9 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         ("DNSNames", service_names.filter_map(|name| name.as_dns()).count()),
     ];
 
-    let lost_tokens =
-        recovered.iter().flat_map(|secrets| &secrets.reviewer_tokens).filter(|(_, token)| token.is_none());
-    let mut warnings: Vec<String> = lost_tokens
-        .map(|(method, _)| format!("the reviewer token of the auth method `{}` cannot be recovered", method.name))
-        .collect();
+    let lost_secrets = recovered.iter().flat_map(|secrets| secrets.unrecoverable());
+    let mut warnings: Vec<String> =
+        lost_secrets.map(|secret| format!("{} cannot be recovered", secret.describe())).collect();
     if state.cluster().recovery_recipients().next().is_none() {
         warnings.push(
             "the datacenter has no recovery key, so the CA keys in this backup are unusable once its servers are \

@@ -184,14 +184,10 @@ fn read_roots(path: &Path, backup: &UnlockedBackup) -> Result<Vec<NewRoot>, CliE
 }
 
 fn warnings(backup: &UnlockedBackup) -> Vec<String> {
-    let lost_tokens = backup.secrets.reviewer_tokens.iter().filter(|(_, token)| token.is_none());
-    let lost_tokens = lost_tokens.map(|(method, _)| {
-        format!(
-            "the reviewer token of the auth method `{}` cannot be recovered; set its ServiceAccountJWT again",
-            method.name
-        )
-    });
-    lost_tokens.chain(succession_warning(&backup.state)).collect()
+    let lost_secrets = backup.secrets.unrecoverable();
+    let warnings = lost_secrets
+        .map(|secret| format!("{} cannot be recovered; set its {} again", secret.describe(), secret.setting()));
+    warnings.chain(succession_warning(&backup.state)).collect()
 }
 
 async fn run_drill(

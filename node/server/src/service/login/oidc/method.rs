@@ -1,0 +1,102 @@
+//! Stores and looks up auth methods of type `oidc`.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    State,
+    levels::OIDC_SIGN_IN,
+    login::{AuthMethod, OIDC},
+    spiffe::Name,
+};
+use carrack_integrations::auth::oidc::{SecretError, Settings, SettingsDraft};
+
+use super::description::is_from_sign_in;
+use crate::{
+    context::ServerContext,
+    service::{
+        ServiceError,
+        login::{
+            auth_methods::{invalid_method, is_stranded},
+            find_method,
+        },
+    },
+};
+
+/// Without a `MaxTokenTTL`, requesting certificates would extend a person's token forever.
+const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(8 * 3600);
+
+/// The parts of a request for an `oidc` auth method whose stored form depends on the replicated state.
+pub struct OidcDraft {
+    pub settings: SettingsDraft,
+    /// Whether the request sets `TokenLocality`.
+    pub has_locality: bool,
+}
+
+impl OidcDraft {
+    /// Stores the defaults and the settings in `method`, with the client secret encrypted to the servers' keys.
+    pub fn apply(self, context: &ServerContext, state: &State, method: &mut AuthMethod) -> Result<(), ServiceError> {
+        state.cluster().require(OIDC_SIGN_IN)?;
+        let former = state.access().logins().method(&method.name).filter(|former| former.kind == OIDC);
+
+        method.max_token_ttl.get_or_insert(DEFAULT_TOKEN_TTL);
+        if !self.has_locality {
+            // The locality cannot change, although the datacenter's role can.
+            method.is_global = former.map_or(state.cluster().primary().is_none(), |former| former.is_global);
+        }
+
+        // A write must be able to replace settings that are unreadable.
+        let former_settings = former.and_then(|former| stored_settings(former).ok());
+        let recipients = state.cluster().reviewer_token_recipients();
+        let sealed = context.sign_in.providers.seal(self.settings, former_settings.as_ref(), recipients);
+        let settings = sealed.map_err(|error| match error {
+            SecretError::NotStored | SecretError::ClientChanged => invalid_method(error.to_string()),
+            SecretError::Seal(_) | SecretError::Unseal(_) => ServiceError::Internal(error.to_string()),
+        })?;
+
+        method.config = settings.to_stored();
+        Ok(())
+    }
+}
+
+/// Parses the stored settings of an `oidc` auth method.
+pub fn stored_settings(method: &AuthMethod) -> Result<Settings, ServiceError> {
+    Settings::from_stored(&method.config)
+        .map_err(|reason| ServiceError::Internal(format!("auth method `{}`: {reason}", method.name)))
+}
+
+/// Returns the auth method if it can sign a person in.
+pub(super) fn find_usable<'a>(state: &'a State, name: &Name) -> Result<&'a AuthMethod, ServiceError> {
+    let method = find_method(state, name)?;
+    if method.kind != OIDC {
+        return Err(ServiceError::Invalid(format!(
+            "the auth method `{name}` has the type `{}`, which is for workloads; use a method of type `{OIDC}`",
+            method.kind
+        )));
+    }
+
+    if is_stranded(method, state) {
+        return Err(ServiceError::Invalid(format!(
+            "the auth method `{name}` creates global tokens, but this datacenter is no longer the primary; sign in at \
+             the primary, or delete the auth method and create it again with local tokens"
+        )));
+    }
+    Ok(method)
+}
+
+/// Refuses an auth method that would extend people's tokens. A new primary has the tokens of the former primary's auth
+/// methods, and a global method with the same name adopts them.
+pub fn check_adopted_tokens(state: &State, method: &AuthMethod) -> Result<(), ServiceError> {
+    if !method.is_global || method.max_token_ttl.is_some() {
+        return Ok(());
+    }
+
+    let mut adopted = state.access().acl().tokens().filter(|token| method.owns_token(state.cluster(), token));
+    if adopted.any(|token| is_from_sign_in(token)) {
+        return Err(invalid_method(format!(
+            "people have tokens from an `{OIDC}` auth method named `{}`, which this method would extend; choose \
+             another Name, or set MaxTokenTTL",
+            method.name
+        )));
+    }
+    Ok(())
+}
