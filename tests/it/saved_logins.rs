@@ -251,8 +251,12 @@ fn an_ambiguous_method_or_namespace_lists_the_choices() {
     workstation.manage("acl auth-method create --name other --type oidc --config sso.json");
     assert_failure(&workstation.run("login --oidc"), 2, "--method with one of: other, sso");
 
-    // An update keeps the client secret, which the server does not return.
-    workstation.manage("acl auth-method update sso --token-locality local");
+    // An update keeps the client secret without printing it, but only for the same client.
+    assert!(!workstation.manage("acl auth-method update sso --token-locality local").contains(CLIENT_SECRET));
+    workstation.write("client.json", r#"{"OIDCClientID": "other"}"#);
+    let update = format!("acl auth-method update sso --config client.json --token {}", workstation.cluster.token);
+    assert_failure(&workstation.run(&update), 1, "OIDCClientSecret");
+
     assert_eq!(workstation.log_in("--method sso --namespace team-b --field Namespace").expect_output(), "team-b\n");
     assert_eq!(workstation.run("acl token read self --field Local").expect_output(), "true\n");
 

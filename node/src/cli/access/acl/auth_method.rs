@@ -31,6 +31,9 @@ const KUBERNETES: &str = "kubernetes";
 const SETTING_BYTES_SHOWN: usize = 200;
 /// The two mutually exclusive settings that supply the token for Kubernetes TokenReview requests.
 const REVIEWER_TOKEN_KEYS: [&str; 2] = ["ServiceAccountJWT", "ServiceAccountJWTFile"];
+const CLIENT_SECRET_KEY: &str = "OIDCClientSecret";
+/// The API's placeholder for a stored secret.
+const HIDDEN: &str = "<hidden>";
 
 /// The subcommands of `carrack acl auth-method`.
 #[derive(Clone, Debug, Subcommand)]
@@ -124,7 +127,7 @@ impl MethodArgs {
             config["JWTValidationPubKeys"] = json!(public_keys(&self.keys)?);
         }
         if let Some(file) = &self.oidc_client_secret_file {
-            config["OIDCClientSecret"] = json!(read_client_secret(file)?);
+            config[CLIENT_SECRET_KEY] = json!(read_client_secret(file)?);
         }
         Ok(config)
     }
@@ -317,7 +320,8 @@ async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut
     require_change(config != json!({}) || sets_field || settings.sets_namespace_rules())?;
 
     let body = read(name, client).await?.edited(|method| {
-        method.config = Some(merge_config(&method.config.take().unwrap_or_default(), &config));
+        let existing = hide_client_secret(method.config.take().unwrap_or_default());
+        method.config = Some(merge_config(&existing, &config));
         replace_if_set(&mut method.description, description.as_ref());
         replace_if_set(&mut method.display_name, display_name.as_ref());
         method.token_locality = token_locality.clone().or(method.token_locality.take());
@@ -328,6 +332,15 @@ async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut
     });
 
     print_method(&client.send(UPDATE_AUTH_METHOD.with_json(&body).variable(name)).await?, output)
+}
+
+/// Replaces the client secret with its placeholder. The server then keeps the secret only for the same provider and
+/// client, so an update of the URL cannot send it to another provider.
+fn hide_client_secret(mut config: Value) -> Value {
+    if let Some(secret) = config.get_mut(CLIENT_SECRET_KEY).filter(|secret| is_set(secret)) {
+        *secret = json!(HIDDEN);
+    }
+    config
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -380,7 +393,8 @@ fn print_method(method: &Response<MethodEntry>, output: &mut Output<'_>) -> Resu
         return output.json(method);
     }
 
-    let settings = method.config.iter().flat_map(entries);
+    let config = method.config.clone().map(hide_client_secret);
+    let settings = config.iter().flat_map(entries);
     // The reviewer token is hidden because it is a secret. Certificates and keys are hidden because they are long.
     let format_setting = |name: &str, value: &Value| match value.to_string() {
         text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
