@@ -35,8 +35,8 @@ impl SignInError {
                 "an administrator can create one with `carrack acl auth-method create --type oidc`"
             }
             Self::Listen { .. } => {
-                "stop any other sign-in that uses the port, pass a port that the provider allows with --callback-port, \
-                 or use --device"
+                "if another sign-in or `carrack dev` uses the port, pass another one that the provider allows with \
+                 --callback-port, or use --device"
             }
             Self::InvalidUrl => "check the authorization_endpoint in the provider's discovery document",
             Self::Denied { .. } => "try again, or ask the provider's administrator for access to carrack",
