@@ -148,9 +148,15 @@ fn parse_host(text: &str) -> Option<LeafName> {
 
 /// Returns the digits after a label such as `serial=`, and ignores the other output around them.
 fn labeled_digits(text: &str) -> Option<String> {
-    let value = SERIAL_LABELS.iter().find_map(|label| strip_label(text.get(text.find(label)?..)?, label))?;
-    let first_word = value.split(is_wrapping).next()?;
+    // `openssl asn1parse` prints the version first, under the same label.
+    let labels = SERIAL_LABELS.iter().flat_map(|label| text.match_indices(label).take(2));
+    let values = labels.filter_map(|(position, label)| strip_label(text.get(position..)?, label));
 
+    values.filter_map(leading_digits).min_by_key(|digits| digits.len() < SHORT_ID_DIGITS)
+}
+
+fn leading_digits(value: &str) -> Option<String> {
+    let first_word = value.split(is_wrapping).next()?;
     digits_in_parentheses(value).or_else(|| hex_digits(value)).or_else(|| hex_digits(first_word))
 }
 

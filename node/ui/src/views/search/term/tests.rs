@@ -22,7 +22,9 @@ fn printed_forms(serial: Serial) -> Vec<String> {
         format!("Serial Number: {hex}     Revocation Date: Dec  2 12:00:00 2030 GMT"),
         format!("serialNumber: 0x{hex}"),
         format!("serial:{}", colons.to_uppercase()),
-        format!("13:d=2  hl=2 l=  20 prim: INTEGER           :{hex}"),
+        format!(
+            "10:d=3  hl=2 l=   1 prim: INTEGER           :02\n   13:d=2  hl=2 l=  20 prim: INTEGER           :{hex}"
+        ),
         format!("0x{}: revoked", hex.trim_start_matches('0')),
         format!("\"SerialNumber\": \"{canonical}\""),
         format!("00:{canonical}"),
