@@ -155,5 +155,5 @@ fn expect_refusal(response: &HttpResponse, status: u16, reason: &str) {
 #[track_caller]
 fn expect_provider_unavailable(response: &HttpResponse, reason: &str) {
     expect_refusal(response, 503, reason);
-    assert_eq!(response.header("x-carrack-error-code"), Some("platform_unavailable"));
+    assert_eq!(response.header("x-carrack-error-reason"), Some("platform_unavailable"));
 }

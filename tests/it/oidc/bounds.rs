@@ -59,7 +59,7 @@ fn calls_to_a_hanging_provider_are_bounded_and_time_out() {
 
     thread::scope(|scope| {
         for _ in 0..PROVIDER_CALLS_MAX {
-            scope.spawn(|| expect_provider_unavailable(&post(&client, CALLBACK, &callback), "time"));
+            scope.spawn(|| expect_provider_unavailable(&post(&client, CALLBACK, &callback), "timed out"));
         }
         wait::until("the calls to reach the provider", || {
             wait::holds(hanging_calls() == PROVIDER_CALLS_MAX, || format!("{} calls", hanging_calls()))

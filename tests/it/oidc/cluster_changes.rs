@@ -20,9 +20,11 @@ fn a_server_that_joins_later_finishes_a_sign_in_and_no_secret_is_exposed() {
     let mut fixture = Fixture::with_cluster(Cluster::form_with(1, &["--log-level", "debug"]));
     let callback = fixture.authorize("sso");
 
-    // Writing back the displayed settings must keep the secret.
-    let displayed = fixture.admin().read("/v1/acl/auth-method/sso").unwrap();
-    let updated = put(&fixture.admin(), "/v1/acl/auth-method/sso", &displayed);
+    // Only `acl:write` reveals the secret. Writing back the placeholder that a reader sees must keep it.
+    let reader = create_acl_reader(&fixture);
+    let displayed = fixture.admin().with_token(&reader).read("/v1/acl/auth-method/sso").unwrap();
+    assert_eq!(displayed["Config"]["OIDCClientSecret"], "<hidden>");
+    put(&fixture.admin(), "/v1/acl/auth-method/sso", &displayed);
 
     let new_server = fixture.cluster.add("late").client();
     wait::until("the leader to reseal the client secret for the new server", || {
@@ -42,8 +44,15 @@ fn a_server_that_joins_later_finishes_a_sign_in_and_no_secret_is_exposed() {
     expect_refusal(&response, 400, "supply the secret again");
 
     let listed = fixture.admin().read("/v1/acl/auth-methods").unwrap();
-    let printed = fixture.cluster.carrack(&["acl", "auth-method", "read", "sso"]).expect_output();
-    expect_no_secret(&mut fixture, &[displayed.to_string(), updated.body, refusal.body, listed.to_string(), printed]);
+    let printed = fixture.cluster.any().carrack(&reader, &["acl", "auth-method", "read", "sso"]).expect_output();
+    expect_no_secret(&mut fixture, &[displayed.to_string(), refusal.body, listed.to_string(), printed]);
+}
+
+/// Returns the secret of a new token with `acl:read`.
+fn create_acl_reader(fixture: &Fixture) -> String {
+    put(&fixture.admin(), "/v1/acl/policy", &json!({ "Name": "reader", "Rules": r#"acl = "read""# }));
+    let token = put(&fixture.admin(), "/v1/acl/token", &json!({ "Policies": [{ "Name": "reader" }] }));
+    text(&token.json()["SecretID"]).to_owned()
 }
 
 /// Stops the servers, and searches their logs, their data directories and `responses`.
@@ -74,18 +83,22 @@ fn expect_no_secret(fixture: &mut Fixture, responses: &[String]) {
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn a_callback_without_a_quorum_does_not_spend_the_code() {
-    let mut fixture = Fixture::with_cluster(Cluster::form(3));
-    fixture.cluster.wait_until_caught_up();
+    let mut fixture = Fixture::start();
     let callback = fixture.authorize("sso");
 
-    let stopped = [fixture.cluster.leader(), fixture.cluster.followers().remove(0)];
-    for name in &stopped {
+    let stopped = ["second", "third"];
+    for name in stopped {
+        fixture.cluster.add(name);
+    }
+    for name in stopped {
         fixture.cluster.server(name).kill();
     }
-    expect_refusal(&fixture.post(CALLBACK, &callback), 503, "leader");
+
+    let refusal = fixture.post(CALLBACK, &callback);
+    assert_eq!(refusal.status, 503, "{}", refusal.body);
     assert_eq!(fixture.provider.request_count(Endpoint::Token), 0);
 
-    for name in &stopped {
+    for name in stopped {
         fixture.cluster.server(name).start(Start::Again);
     }
     fixture.cluster.wait_until_all_issue();

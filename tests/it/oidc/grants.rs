@@ -33,13 +33,12 @@ fn check_selectors(fixture: &Fixture) {
     expect_refusal(&sign_in(&json!({ "groups": ["sales"] })), 403, "binding rule");
 
     let by_email = fixture.bind("selectors", r#"value.email == "alice@example.com""#, "mail");
-    assert_eq!(by_email.header("x-carrack-warnings"), None);
+    assert_eq!(by_email.json().get("Warning"), None);
     expect_ok(&sign_in(&json!({ "groups": [] })));
     expect_refusal(&sign_in(&json!({ "groups": [], "email_verified": false })), 403, "binding rule");
 
     let unconditional = fixture.bind("selectors", "", "wiki");
-    let warnings = unconditional.header("x-carrack-warnings").unwrap_or_default();
-    assert!(warnings.contains("every account"), "{unconditional:?}");
+    assert!(text(&unconditional.json()["Warning"]).contains("every account"), "{unconditional:?}");
 }
 
 fn check_namespaces(fixture: &Fixture) {

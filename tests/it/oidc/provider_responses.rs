@@ -52,8 +52,8 @@ fn check_failed_exchanges(fixture: &Fixture) {
         (failing(Fault::Status(500)), "500"),
         (failing(Fault::Status(200)), "JSON"),
         (failing(Fault::Redirect), "307"),
-        (failing(Fault::Disconnect), "connection"),
-        (failing(Fault::PadTo(RESPONSE_BYTES_MAX + 1)), "large"),
+        (failing(Fault::Disconnect), "token endpoint failed"),
+        (failing(Fault::PadTo(RESPONSE_BYTES_MAX + 1)), "more than 1048576 bytes"),
         (Behavior { token_response: json!({ "id_token": null }), ..Behavior::default() }, "id_token"),
     ] {
         let exchanges_before = fixture.provider.request_count(Endpoint::Token);

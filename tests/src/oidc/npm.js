@@ -26,8 +26,8 @@ async function main() {
   });
   provider.use(removeFontImport);
 
-  const { port, hostname } = new URL(setup.issuer);
-  provider.listen(Number(port), hostname);
+  const { port } = new URL(setup.issuer);
+  provider.listen(Number(port), "127.0.0.1");
 }
 
 main();

@@ -1,22 +1,16 @@
 //! Runs npm's `oidc-provider`, with its development pages for login and consent.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    path::Path,
-};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::{CLIENT_ID, CLIENT_SECRET, auth_method};
 use crate::{foreign::Node, http::Http, ports::free_address, processes::ServerProcesses};
 
-/// A loopback address that browsers treat as a different site than `127.0.0.1` and `localhost`.
-const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-
 /// A running `oidc-provider`, which is killed on drop. The account `NAME` accepts any password, and has the email
 /// address `NAME@example.com`.
 pub struct NpmProvider {
-    /// The issuer, which is also the discovery URL.
+    /// The issuer, which is also the discovery URL. Its host is `localhost`, a different site than `127.0.0.1`.
     pub issuer: String,
     redirect_uri: String,
     _process: ServerProcesses,
@@ -25,8 +19,8 @@ pub struct NpmProvider {
 impl NpmProvider {
     /// Starts the provider, and waits until it responds. `groups` maps each account's name to a list of groups.
     pub fn start(node: &Node, redirect_uri: &str, groups: &Value) -> anyhow::Result<Self> {
-        let address = SocketAddr::from((HOST, free_address().port()));
-        let issuer = format!("http://{address}");
+        let address = free_address();
+        let issuer = format!("http://localhost:{}", address.port());
         let setup = json!({
             "directory": node.directory(),
             "issuer": issuer,
