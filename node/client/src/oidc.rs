@@ -82,6 +82,9 @@ pub struct OidcMethods {
     pub trust_domain: String,
     /// The usable auth methods of type `oidc`, ordered by name.
     pub methods: Vec<OidcMethodEntry>,
+    /// The primary datacenter, if this one is a former primary whose global `oidc` method can no longer be used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_primary: Option<String>,
 }
 
 /// The public description of an auth method of type `oidc`.

@@ -120,5 +120,12 @@ fn a_secondary_accepts_tokens_from_the_primary_and_creates_local_ones() {
     let replicated = wait::until("the token to replicate", || client.read("/v1/acl/token/self"));
     assert_eq!(replicated["Person"]["Name"], "alice@example.com");
 
-    assert_eq!(expect_ok(&secondary.sign_in("sso"))["Local"], true);
+    // After a switchover, a saved login or a UI session logs out at a secondary like this.
+    expect_ok(&post(&client, "/v1/acl/logout", &json!({})));
+    let at_primary = primary.admin().with_token(text(&global["SecretID"]));
+    expect_refusal(&post(&at_primary, "/v1/acl/logout", &json!({})), 403, "ACL not found");
+
+    let local = expect_ok(&secondary.sign_in("sso"));
+    assert_eq!(local["Local"], true);
+    expect_ok(&post(&secondary.admin().with_token(text(&local["SecretID"])), "/v1/acl/logout", &json!({})));
 }

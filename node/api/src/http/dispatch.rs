@@ -16,9 +16,11 @@ use axum::{
 };
 use carrack_authority::{Rejection, State, id::RequestId, member::Member, redacted::Redacted, spiffe::Name};
 use carrack_base::{log, tls::peer::ConnectionSlot};
+use carrack_client::endpoints::LOG_OUT;
 use carrack_server::{
     audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id},
     federation::forwarding::AttestedCaller,
+    service::login::oidc::description::person,
 };
 use tokio::time::{Duration, Instant, timeout_at};
 
@@ -374,6 +376,7 @@ async fn handle_or_forward(
 
     let result = (route.handler)(request).await;
     match primary_to_forward_to(&api_state, &result) {
+        Some(_) if is_workload_logout(&api_state, route, &parameters) => result,
         Some(primary) if has_local_token(&api_state, &parameters) => Err(local_token_error(&primary, result)),
         Some(primary) => {
             trail.set_forwarded();
@@ -402,6 +405,18 @@ fn has_local_token(api_state: &ApiState, parameters: &Parameters) -> bool {
     let applied = api_state.context.replica.state();
     let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, api_state.context.replica.cluster_time());
     caller.is_ok_and(|caller| caller.token().is_ok_and(|token| token.is_local))
+}
+
+/// Returns whether a workload is logging out. A secondary forwards only a person's logout, because a saved login or a
+/// UI session is bound to one address. A workload gets the released error, which names the primary.
+fn is_workload_logout(api_state: &ApiState, route: &Route, parameters: &Parameters) -> bool {
+    if route.path != LOG_OUT.operation.path {
+        return false;
+    }
+
+    let applied = api_state.context.replica.state();
+    let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, api_state.context.replica.cluster_time());
+    !caller.is_ok_and(|caller| caller.token().is_ok_and(|token| person(token, &applied.state).is_some()))
 }
 
 /// Returns the error for a request that only the primary datacenter can handle, but that uses a local token.

@@ -250,7 +250,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&READ_NAMESPACE_CONTENTS, NamespaceWrite, namespaces::content),
         // Consul API: login, which exchanges a platform credential for a token.
         route(&LOG_IN, Public, login::login).audited("login").scoped(),
-        route(&LOG_OUT, AnyToken, login::logout).audited("logout").any_namespace(),
+        route(&LOG_OUT, AnyToken, login::logout).audited("logout").any_namespace().writes(Table::Tokens),
         route(&LIST_OIDC_METHODS, Public, login::oidc::list_methods).any_namespace(),
         route(&OIDC_AUTH_URL, Public, login::oidc::auth_url).audited_if_denied("login").scoped(),
         route(&OIDC_CALLBACK, Public, login::oidc::callback).audited("login").any_namespace(),

@@ -110,7 +110,7 @@ endpoints! {
 
     /// Exchanges a platform credential for a token.
     LOG_IN: POST "/v1/acl/login" (LoginRequest) -> TokenEntry;
-    /// Deletes the caller's login token.
+    /// Deletes the caller's login token. A secondary forwards the request only for a person's global token.
     LOG_OUT: POST "/v1/acl/logout" (EmptyRequest) -> bool;
     /// Exchanges a platform credential for an agent's join token. The token is valid for 10 minutes. The auth method's
     /// binding rules must grant exactly one node identity.

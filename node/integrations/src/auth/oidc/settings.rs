@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::redirect_uri;
 use crate::auth::{
-    endpoint::RemoteEndpoint,
+    endpoint::{EndpointError, RemoteEndpoint},
     jwt::{ConfigError, JwtMethod, LIST_MAX, invalid, strings},
 };
 
@@ -115,7 +115,7 @@ impl SettingsDraft {
 
         let url = config.discovery_url.ok_or_else(|| invalid("OIDCDiscoveryURL must be set to the issuer URL"))?;
         let provider = RemoteEndpoint { url, ca: config.discovery_ca };
-        provider.check().map_err(|error| invalid(format!("OIDCDiscoveryURL or OIDCDiscoveryCACert: {error}")))?;
+        provider.check().map_err(|error| map_endpoint_error(&error))?;
 
         let jwt = JwtMethod::read(json!({
             "OIDCDiscoveryURL": provider.url,
@@ -252,6 +252,16 @@ impl Settings {
             }
         }
     }
+}
+
+fn map_endpoint_error(error: &EndpointError) -> ConfigError {
+    invalid(match error {
+        EndpointError::MalformedCa { .. } | EndpointError::UnusableCa { .. } => format!("OIDCDiscoveryCACert: {error}"),
+        EndpointError::NotHttps => {
+            format!("OIDCDiscoveryURL: {error}, unless its host is localhost, 127.0.0.1 or [::1]")
+        }
+        _ => format!("OIDCDiscoveryURL: {error}"),
+    })
 }
 
 /// Returns the fields without the empty settings of `jwt` auth methods, and fails if one of those is set.

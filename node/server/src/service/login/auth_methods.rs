@@ -162,6 +162,7 @@ impl MethodDraft {
         context: &ServerContext,
         state: &State,
     ) -> Result<(AuthMethod, Option<String>), ServiceError> {
+        let requests_local_tokens = self.form.names_locality;
         let method = self.build(context, state)?;
         let warning = match &*method.kind {
             KUBERNETES => kubernetes::check_reviewer(context, &method).await?,
@@ -172,6 +173,7 @@ impl MethodDraft {
         // The platform's warning goes last, because it may end with a Kubernetes manifest to apply.
         let mut warnings = pattern_warnings::for_auth_method(&method);
         warnings.extend(oidc::warnings::for_shared_provider(state, &method));
+        warnings.extend(oidc::warnings::for_omitted_locality(state, &method).filter(|_| !requests_local_tokens));
         warnings.extend(warning);
 
         Ok((method, (!warnings.is_empty()).then(|| warnings.join("\n"))))

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use carrack_authority::{
     State,
-    login::{AuthMethod, BindingRule},
+    login::{AuthMethod, BindingRule, OIDC},
     redacted::Redacted,
     spiffe::Name,
     stable_text::BINDING_RULE_TEST,
@@ -105,6 +105,7 @@ pub(super) fn no_grant_error(
     let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| shell_quote(attribute)).collect();
     let subject = match &proof.account {
         Some(account) => format!("{account}, which authenticated successfully"),
+        None if method.kind == OIDC => format!("the account {}", proof.subject),
         None if attributes.is_empty() => "this login, which has no attributes that a rule could match".into(),
         None => format!("this login with the attributes {}", attributes.join(" ")),
     };
@@ -124,8 +125,11 @@ pub(super) fn no_grant_error(
     let failure =
         failure.map(|reason| format!("; one binding rule could not be applied because {reason}")).unwrap_or_default();
 
+    // A person who is refused has no token with which to run the command.
+    let advice = if method.kind == OIDC { "ask an administrator for access; they can run" } else { "run" };
     let text = format!(
-        "no binding rule of the auth method `{}` grants anything to {subject}: run `{command}` to see why{failure}{note}",
+        "no binding rule of the auth method `{}` grants anything to {subject}: {advice} `{command}` to see \
+         why{failure}{note}",
         method.name
     );
     ServiceError::NoBindingRule(text)

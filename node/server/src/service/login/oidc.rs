@@ -57,15 +57,17 @@ pub fn list_methods(server: &ServerContext) -> OidcMethods {
     let applied = server.replica.state();
     let state = &applied.state;
 
-    let methods = state.access().logins().methods();
-    let usable = methods.filter(|method| method.kind == OIDC && !is_stranded(method, state));
+    let methods = state.access().logins().methods().filter(|method| method.kind == OIDC);
+    let (stranded, usable): (Vec<_>, Vec<_>) = methods.partition(|method| is_stranded(method, state));
     let entries = usable
+        .iter()
         .map(|method| OidcMethodEntry { name: method.name.to_string(), display_name: method.display_name.clone() });
 
     OidcMethods {
         datacenter: server.identity.datacenter.to_string(),
         trust_domain: server.identity.trust_domain.as_str().into(),
         methods: entries.collect(),
+        new_primary: state.cluster().primary().filter(|_| !stranded.is_empty()).map(Name::to_string),
     }
 }
 

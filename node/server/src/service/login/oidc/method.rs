@@ -25,6 +25,9 @@ use crate::{
 /// Without a `MaxTokenTTL`, requesting certificates would extend a person's token forever.
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(8 * 3600);
 
+pub(super) const NEW_LOCALITY_ADVICE: &str =
+    "create an auth method with another Name, and copy the binding rules to it (docs/reference/oidc.md)";
+
 /// The parts of a request for an `oidc` auth method whose stored form depends on the replicated state.
 pub struct OidcDraft {
     pub settings: SettingsDraft,
@@ -42,6 +45,9 @@ impl OidcDraft {
         if !self.has_locality {
             // The locality cannot change, although the datacenter's role can.
             method.is_global = former.map_or(state.cluster().primary().is_none(), |former| former.is_global);
+        }
+        if former.is_some_and(|former| former.is_global != method.is_global) {
+            return Err(invalid_method(format!("TokenLocality cannot be changed; {NEW_LOCALITY_ADVICE}")));
         }
 
         // A write must be able to replace settings that are unreadable.
@@ -74,10 +80,10 @@ pub(super) fn find_usable<'a>(state: &'a State, name: &Name) -> Result<&'a AuthM
         )));
     }
 
-    if is_stranded(method, state) {
+    if let Some(primary) = state.cluster().primary().filter(|_| is_stranded(method, state)) {
         return Err(ServiceError::Invalid(format!(
             "the auth method `{name}` creates global tokens, but this datacenter is no longer the primary; sign in at \
-             the primary, or delete the auth method and create it again with local tokens"
+             the primary `{primary}`"
         )));
     }
     Ok(method)

@@ -7,7 +7,7 @@ use carrack_authority::{
 };
 use carrack_base::json_body::is_name;
 
-use super::method::stored_settings;
+use super::method::{NEW_LOCALITY_ADVICE, stored_settings};
 use crate::{
     context::ServerContext,
     service::{
@@ -27,6 +27,14 @@ pub(crate) async fn on_write(context: &ServerContext, method: &AuthMethod) -> Re
         warnings.push(format!("the auth method is saved, but the check of its provider failed: {error}"));
     }
     Ok((!warnings.is_empty()).then(|| warnings.join("\n")))
+}
+
+/// Reports a method that stays local, although its request omits `TokenLocality` and a new one would be global.
+pub(crate) fn for_omitted_locality(state: &State, method: &AuthMethod) -> Option<String> {
+    let stays_local = method.kind == OIDC && !method.is_global && state.cluster().primary().is_none();
+    stays_local.then(|| {
+        format!("the auth method already existed, and its tokens stay local; for global tokens, {NEW_LOCALITY_ADVICE}")
+    })
 }
 
 /// Compares `written` with the other auth methods, and reports each pair in which a bare ID token could log in.
