@@ -69,7 +69,10 @@ async fn form_returning_to(ui: &Ui, request: &BrowserRequest, next: &str, failur
 
     // Signing in with a token must work even if this list is unavailable.
     match Api::anonymous(ui, request).get(&LIST_OIDC_METHODS, &[]).await {
-        Ok(list) => values["methods"] = json!(list.methods),
+        Ok(list) => {
+            values["methods"] = json!(list.methods);
+            values["new_primary"] = json!(list.new_primary);
+        }
         Err(failure) => values["methods_error"] = json!(failure.message),
     }
 
