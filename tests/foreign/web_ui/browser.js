@@ -69,7 +69,7 @@ async function confirm(page, button, command) {
 /** Calls each step with the page and its errors so far. A request outside of `allowedPrefixes` counts as an error. */
 async function runSteps(allowedPrefixes, steps) {
   // Chromium's own services must not reach the network, and its sandbox does not work as root.
-  const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*"] });
+  const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE localhost"] });
   const context = await browser.newContext({ permissions: ["clipboard-read", "clipboard-write"] });
   const page = await context.newPage();
   page.setDefaultTimeout(PATIENCE_MS);
