@@ -246,19 +246,19 @@ fn an_ambiguous_method_or_namespace_lists_the_choices() {
         workstation.grant(namespace);
     }
 
-    assert_failure(&workstation.log_in(""), 1, "--namespace and one of: team-a, team-b");
+    assert_failure(&workstation.log_in(""), 1, "--oidc --namespace team-a");
 
-    workstation.manage("acl auth-method create --name other --type oidc --config sso.json");
+    workstation.manage("acl auth-method create --name other --type oidc --config sso.json --token-locality local");
+    assert!(!workstation.manage("acl auth-method read other").contains("global"));
     assert_failure(&workstation.run("login --oidc"), 2, "--method with one of: other, sso");
 
     // An update keeps the client secret without printing it, but only for the same client.
-    assert!(!workstation.manage("acl auth-method update sso --token-locality local").contains(CLIENT_SECRET));
+    assert!(!workstation.manage("acl auth-method update sso --display-name Example").contains(CLIENT_SECRET));
     workstation.write("client.json", r#"{"OIDCClientID": "other"}"#);
     let update = format!("acl auth-method update sso --config client.json --token {}", workstation.cluster.token);
     assert_failure(&workstation.run(&update), 1, "OIDCClientSecret");
 
     assert_eq!(workstation.log_in("--method sso --namespace team-b --field Namespace").expect_output(), "team-b\n");
-    assert_eq!(workstation.run("acl token read self --field Local").expect_output(), "true\n");
 
     for line in ["login", "login --method sso --device", "login --oidc --bearer-token-file secret"] {
         assert_failure(&workstation.run(line), 2, "Usage:");

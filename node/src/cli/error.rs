@@ -314,8 +314,8 @@ impl CliError {
             } => {
                 format!("the token looks like a file path; {}", token_path::ADVICE)
             }
-            Self::Refused { ids, .. } if !ids.namespace_choices.is_empty() => {
-                format!("sign in again with --namespace and one of: {}", ids.namespace_choices.join(", "))
+            Self::Refused { ids, .. } if let Some(first) = ids.namespace_choices.first() => {
+                format!("select the namespace with a flag, as in `carrack login --oidc --namespace {first}`")
             }
             // The server's message names the remedy, and a token would not help.
             Self::Refused { status: 401 | 403, token_source: TokenSource::SignIn, .. } => return None,
@@ -482,8 +482,8 @@ const fn saved_login_advice(source: TokenSource, status: u16, reason: Option<Err
              `carrack login --oidc`, or remove the login with `carrack logout`"
         }
         (TokenSource::SavedLogin, 401 | 403, None) => {
-            "this command used your saved login, whose roles `carrack acl token read self` shows; run `carrack login \
-             --oidc` again to apply new groups or another --namespace"
+            "this command used your saved login, whose roles `carrack acl token read self` shows; new groups or \
+             another namespace need a new sign-in, and changes to global data need a sign-in to the primary"
         }
         _ => return None,
     })

@@ -44,7 +44,7 @@ use crate::cli::{
     files::{
         STANDARD_INPUT, {self},
     },
-    output::{Format, LabeledValue, Output, or_dash, secret_file::SecretFileArgs, visible},
+    output::{Format, LabeledValue, Output, TableWidth, or_dash, secret_file::SecretFileArgs, visible},
 };
 
 /// The subcommands of `carrack acl`.
@@ -408,11 +408,15 @@ async fn list_tokens(stale: bool, client: &Client, output: &mut Output<'_>) -> R
     }
 
     let name_format = ServiceNameFormat::for_selection(&client.selection());
+    let is_shortened = output.table_width() == TableWidth::Shortened;
     let rows = tokens.value.into_iter().map(|token| {
         let services = format_service_identities(&token.identities, &token.tenancy, name_format);
         let [policies, roles, services] = [link_names(&token.policies), link_names(&token.roles), services]
             .map(|names| or_dash(Some(names.join(", "))));
-        let row = [token.accessor_id, token.description, policies, roles, services, or_dash(token.expiration_time)];
+
+        // A terminal would truncate a sign-in's description before the person's name.
+        let description = token.person.filter(|_| is_shortened).map_or(token.description, |person| person.name);
+        let row = [token.accessor_id, description, policies, roles, services, or_dash(token.expiration_time)];
         (token.tenancy.namespace, row)
     });
     print_list(["AccessorID", "Description", "Policies", "Roles", "Services", "Valid until"], rows, client, output)

@@ -51,9 +51,9 @@ pub(crate) struct SavedLogin {
 }
 
 impl SavedLogin {
-    /// An invalid time counts as expired.
+    /// If the time is invalid, the server decides whether the token has expired.
     pub(crate) fn is_expired(&self) -> bool {
-        self.expires_at().is_none_or(|time| time <= SystemClock.now())
+        self.expires_at().is_some_and(|time| time <= SystemClock.now())
     }
 
     fn expires_at(&self) -> Option<Timestamp> {
@@ -250,8 +250,8 @@ mod tests {
             LoginFile::from_environment(&environment).map(|file| file.path())
         };
 
-        assert_eq!(path("/state", "/home"), Some("/state/carrack/logins.json".into()));
-        assert_eq!(path("state", "/home"), Some("/home/.local/state/carrack/logins.json".into()));
+        assert_eq!(path("/state", "/alice"), Some("/state/carrack/logins.json".into()));
+        assert_eq!(path("state", "/alice"), Some("/alice/.local/state/carrack/logins.json".into()));
         assert_eq!(path("", ""), None);
     }
 

@@ -105,8 +105,8 @@ pub struct MethodArgs {
     /// renewing its certificate. The default for `oidc` is 8h
     #[arg(long, value_name = "DURATION", value_parser = duration_text)]
     max_token_ttl: Option<String>,
-    /// Whether the tokens are valid in this datacenter or in all [default: global for `oidc` in the primary datacenter,
-    /// otherwise local]
+    /// Whether the tokens are valid in this datacenter or in all; cannot be changed later [default: global for `oidc`
+    /// in the primary datacenter, otherwise local]
     #[arg(long, value_name = "LOCALITY", value_parser = ["local", "global"])]
     token_locality: Option<String>,
     /// Assign logins that match SELECTOR to NAMESPACE, such as 'billing=serviceaccount.namespace == billing'; can be
@@ -375,12 +375,10 @@ fn dropped_settings<'a>(
     flags: &MethodArgs,
     config: &Value,
 ) -> Vec<&'a str> {
-    let is_global = |method: &MethodEntry| method.token_locality.as_deref() == Some("global");
     let fields = [
         (!existing.display_name.is_empty() && flags.display_name.is_none()).then_some("DisplayName"),
         (!existing.description.is_empty() && flags.description.is_none()).then_some("Description"),
         (existing.max_token_ttl != written.max_token_ttl && flags.max_token_ttl.is_none()).then_some("MaxTokenTTL"),
-        (is_global(existing) != is_global(written) && flags.token_locality.is_none()).then_some("TokenLocality"),
     ];
     let dropped =
         existing.config.iter().flat_map(entries).filter(|(key, value)| is_set(value) && !has_key(config, key));

@@ -205,7 +205,7 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
         if is_complete {
             return visible(&format!("{time:20}  {action:20}  {outcome:9}  {actor:36}  {target}"));
         }
-        let line = format!("{time:20}  {action:20}  {outcome:9}  {:16}  {target}", truncate(actor, 16));
+        let line = format!("{time:20}  {action:23}  {outcome:9}  {:16}  {target}", truncate(actor, 16));
         truncate(&visible(&line), WIDTH_MAX.into())
     };
 

@@ -8,6 +8,8 @@ pub enum SignInError {
     Unsupported,
     #[error("the datacenter {datacenter} has no auth method of type oidc")]
     NoMethod { datacenter: String },
+    #[error("this datacenter's auth method cannot sign you in, because {primary} has become the primary")]
+    FormerPrimary { primary: String },
     #[error("cannot listen for the provider's redirect on localhost:{port}")]
     Listen {
         port: u16,
@@ -34,6 +36,7 @@ impl SignInError {
             Self::NoMethod { .. } => {
                 "an administrator can create one with `carrack acl auth-method create --type oidc`"
             }
+            Self::FormerPrimary { .. } => "sign in to the primary: pass one of its servers with --http-addr",
             Self::Listen { .. } => {
                 "if another sign-in or `carrack dev` uses the port, pass another one that the provider allows with \
                  --callback-port, or use --device"

@@ -110,6 +110,9 @@ fn select_method(requested: Option<&str>, server: &OidcMethods) -> Result<String
     let names: Vec<&str> = server.methods.iter().map(|method| method.name.as_str()).collect();
 
     let problem = match (requested, names.as_slice()) {
+        (_, []) if let Some(primary) = server.new_primary.clone() => {
+            return Err(SignInError::FormerPrimary { primary }.into());
+        }
         (_, []) => return Err(SignInError::NoMethod { datacenter: server.datacenter.clone() }.into()),
         (None, &[only]) => return Ok(only.into()),
         (Some(name), _) if names.iter().any(|known| known.eq_ignore_ascii_case(name)) => return Ok(name.into()),

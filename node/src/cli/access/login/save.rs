@@ -91,8 +91,9 @@ fn print_summary(sign_in: &SignInToken, file: &LoginFile, output: &mut Output<'_
     output.line(&format!("The login expires {expires_at}, and is saved in {path}."))?;
 
     let others: Vec<&str> = namespaces.iter().map(String::as_str).filter(|other| *other != namespace).collect();
-    if !others.is_empty() {
-        output.line(&format!("To switch, sign in again with --namespace and one of: {}", others.join(", ")))?;
+    match others.as_slice() {
+        [] => Ok(()),
+        [only] => output.line(&format!("To switch, sign in again with --namespace {only}")),
+        _ => output.line(&format!("To switch, sign in again with --namespace and one of: {}", others.join(", "))),
     }
-    Ok(())
 }
