@@ -51,7 +51,7 @@ impl Action {
         let (request, command, page) = match name {
             "halt" | "unhalt" => {
                 // In a shell that is set up for the primary, the plain command would affect every datacenter.
-                let is_secondary = visit.ui.context.replica.state().state.cluster().primary().is_some();
+                let is_secondary = visit.is_in_secondary();
                 let origin = visit.request.origin(visit.ui.is_tls).filter(|_| is_secondary).unwrap_or_default();
                 let command = Command::new(if name == "halt" { "ca halt" } else { "ca unhalt" });
                 let request = SET_HALT.with_body(&HaltRequest { halted: Some(name == "halt") });

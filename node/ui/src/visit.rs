@@ -94,6 +94,10 @@ impl<'a> Visit<'a> {
         self.ui.context.identity.datacenter.as_str()
     }
 
+    pub(crate) fn is_in_secondary(&self) -> bool {
+        self.ui.context.replica.state().state.cluster().primary().is_some()
+    }
+
     /// Renders a template with `values`, a JSON object, and with the values that every page has.
     pub(crate) fn render(&self, template: &str, mut values: Value) -> Result<Response, Failure> {
         let context = &self.ui.context;
@@ -107,6 +111,7 @@ impl<'a> Visit<'a> {
             "name": self.token.person.as_ref().map(|person| &person.name),
             "auth_method": self.token.auth_method,
             "other_namespaces": self.other_namespaces(),
+            "is_valid_in_primary": !(self.token.local && self.is_in_secondary()),
             "may_operate": self.may_operate,
             "namespace": self.namespace(),
             "may_inspect": self.may_inspect,
