@@ -20,6 +20,8 @@ use crate::{
 pub const KUBERNETES: &str = "kubernetes";
 /// The type of auth methods through which people sign in at an OpenID provider.
 pub const OIDC: &str = "oidc";
+/// The start of the description of a token that a person received from an [`OIDC`] auth method.
+pub const SIGN_IN_DESCRIPTION_PREFIX: &str = "token created via OIDC login: ";
 /// The type of auth methods that use Unix peer credentials. It is also the name of the built-in method of this type.
 pub const UNIX: &str = "unix";
 /// Maximum number of auth methods in a datacenter.

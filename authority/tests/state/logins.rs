@@ -8,7 +8,7 @@ use carrack_authority::{
     federation::{Change, Cursor, Datacenter, ReplicationUpdate, Table},
     id::{FeatureLevel, Revision},
     issuance::{Grant, Issuance},
-    login::{AuthMethod, BindKind, BindingRule},
+    login::{AuthMethod, BindKind, BindingRule, SIGN_IN_DESCRIPTION_PREFIX},
     state::StateRecord,
 };
 use uuid::Uuid;
@@ -86,6 +86,21 @@ fn issuance_extends_a_login_token_unless_the_method_has_a_max_token_ttl() {
 
     let (token_ttl, leaf_ttl) = token_and_leaf_ttl_after_issuance(Some(HOUR));
     assert_eq!(token_ttl, leaf_ttl / 2);
+}
+
+#[test]
+fn a_workload_method_with_the_same_name_does_not_extend_the_token_of_a_person() {
+    let (mut state, workload) = logged_in(None);
+    let Token { accessor, secret, .. } = token(6);
+    let person = Token { accessor, secret, description: SIGN_IN_DESCRIPTION_PREFIX.into(), ..workload };
+    let sign_in = Command::PutToken { expected: Revision(0), token: person.clone() };
+    assert_eq!(propose(&mut state, START, sign_in), Outcome::Done);
+
+    let grant = Grant::Token(accessor).into();
+    let leaf = Command::RecordIssuance(Issuance { grant, ..issuance(1, "service-1", START) });
+    assert!(matches!(propose(&mut state, START, leaf), Outcome::Recorded { .. }));
+
+    assert_eq!(state.access().acl().token(accessor, START).unwrap().expires_at, person.expires_at);
 }
 
 #[test]

@@ -9,8 +9,8 @@ use crate::{
     federation::Table,
     id::Revision,
     issuance::Grant,
-    levels::{LOGIN_ATTRIBUTES, LOGINS},
-    login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, LoginGrant, NewLogin, UNIX},
+    levels::{LOGIN_ATTRIBUTES, LOGINS, OIDC_SIGN_IN},
+    login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, LoginGrant, NewLogin, SIGN_IN_DESCRIPTION_PREFIX, UNIX},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{ApplyContext, ClusterState, Revisions, RootsState, check},
@@ -105,8 +105,13 @@ impl AccessState {
         }
     }
 
-    /// Returns the token's auth method, unless it sets a maximum token TTL.
+    /// Returns the token's auth method, unless it sets a maximum token TTL or the token belongs to a person.
     fn extending_method(&self, cluster: &ClusterState, token: &Token) -> Option<&AuthMethod> {
+        // A new primary may have a workload method with the same name as the former primary's `oidc` method.
+        if cluster.supports(OIDC_SIGN_IN) && token.description.starts_with(SIGN_IN_DESCRIPTION_PREFIX) {
+            return None;
+        }
+
         let method = self.logins.method(token.auth_method.as_ref().filter(|_| cluster.supports(LOGINS))?)?;
         (method.max_token_ttl.is_none() && method.owns_token(cluster, token)).then_some(method)
     }

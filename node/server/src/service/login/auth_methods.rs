@@ -188,7 +188,6 @@ impl MethodDraft {
             PendingSettings::Oidc(settings) => settings.apply(context, state, &mut method)?,
         }
 
-        oidc::method::check_adopted_tokens(state, &method)?;
         check_namespace_rules(state, &method)?;
         Ok(method)
     }

@@ -5,13 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use carrack_authority::{State, acl::Token, login::OIDC};
+use carrack_authority::{
+    State,
+    acl::Token,
+    login::{OIDC, SIGN_IN_DESCRIPTION_PREFIX as PREFIX},
+};
 use carrack_client::oidc::Person;
 use serde_json::json;
 
 use crate::service::ServiceError;
 
-const PREFIX: &str = "token created via OIDC login: ";
 const RESERVED_KEY_PREFIX: &str = "oidc.";
 const NAME_KEY: &str = "oidc.name";
 const SUBJECT_KEY: &str = "oidc.sub";
@@ -60,7 +63,7 @@ fn shorten(claim: &str) -> String {
 }
 
 /// Returns whether a login token has the description of a sign-in.
-pub(super) fn is_from_sign_in(token: &Token) -> bool {
+fn is_from_sign_in(token: &Token) -> bool {
     token.description.starts_with(PREFIX)
 }
 

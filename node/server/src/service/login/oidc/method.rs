@@ -10,7 +10,6 @@ use carrack_authority::{
 };
 use carrack_integrations::auth::oidc::{SecretError, Settings, SettingsDraft};
 
-use super::description::is_from_sign_in;
 use crate::{
     context::ServerContext,
     service::{
@@ -87,22 +86,4 @@ pub(super) fn find_usable<'a>(state: &'a State, name: &Name) -> Result<&'a AuthM
         )));
     }
     Ok(method)
-}
-
-/// Refuses an auth method that would extend people's tokens. A new primary has the tokens of the former primary's auth
-/// methods, and a global method with the same name adopts them.
-pub fn check_adopted_tokens(state: &State, method: &AuthMethod) -> Result<(), ServiceError> {
-    if !method.is_global || method.max_token_ttl.is_some() {
-        return Ok(());
-    }
-
-    let mut adopted = state.access().acl().tokens().filter(|token| method.owns_token(state.cluster(), token));
-    if adopted.any(|token| is_from_sign_in(token)) {
-        return Err(invalid_method(format!(
-            "people have tokens from an `{OIDC}` auth method named `{}`, which this method would extend; choose \
-             another Name, or set MaxTokenTTL",
-            method.name
-        )));
-    }
-    Ok(())
 }
