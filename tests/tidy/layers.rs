@@ -38,8 +38,8 @@ static RULES: LazyLock<[Rule; 8]> = LazyLock::new(|| {
             FRONT_ENDS,
             r"derive\([^)]*Deserialize\b",
             "declare the response's type in `carrack_client`",
-            // The saved logins are the CLI's own file, not a response.
-            &["client/login_file.rs"],
+            // These decode the saved logins and a cookie, not a response.
+            &["client/login_file.rs", "ui/src/session.rs"],
         ),
         rule(
             HANDLERS,

@@ -162,11 +162,14 @@ fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
         "permission.check",
         "policy.preview",
     ];
+    // Starting a sign-in commits nothing. Its last request is always audited.
+    let sign_in_starts = ["/v1/acl/oidc/auth-url", "/v1/carrack/oidc/device"];
     let manual = include_str!("../../../docs/reference/audit-log.md");
 
     for route in ROUTES.iter().filter(|route| route.method != "GET" || route.audit != AuditAction::READ) {
         let is_declared = match route.audit {
             AuditAction::Always(_) => true,
+            AuditAction::IfDenied("login") => sign_in_starts.contains(&route.path),
             AuditAction::IfDenied(action) => read_only.contains(&action) && route.table.is_none(),
         };
         assert!(is_declared, "{} {} needs `.audited(ACTION)`", route.method, route.path);
