@@ -179,6 +179,8 @@ fn code_in_the_wrong_layer_is_reported() {
         ("node/server/src/service/a.rs", "session.server().replica.propose(command)"),
         ("node/server/src/service/a.rs", "fn check() -> Result<(), String>"),
         ("node/server/src/service/a.rs", "StatusCode::CONFLICT"),
+        ("authority/src/a.rs", "use aws_lc_rs::rand::fill;"),
+        ("authority/src/a.rs", "use aws_lc_rs::{digest, rand};"),
     ] {
         assert_eq!(layers::violations(path, code).len(), 1, "{code}");
         assert_eq!(layers::violations(path, &format!("// {code}")), [""; 0]);

@@ -40,9 +40,10 @@ const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 
 /// The allowed dependencies of the `authority` crate. None may provide a clock, randomness, I/O or an async runtime.
 /// The only parser is the one for regular expressions in intentions, which the state machine's `apply` never runs. The
-/// crate's tests also parse the certificates that it builds, and sign with `aws-lc-rs`.
+/// crate's tests also parse the certificates that it builds. `aws-lc-rs` is an exception, because it has a random
+/// number generator. A rule in `layers.rs` therefore limits production code to its digests.
 const PURE: [&str; 22] = [
-    "aws-lc-rs (dev)",
+    "aws-lc-rs",
     "base64",
     "bincode (dev)",
     "carrack-workspace-hack (dev)",
@@ -189,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_runtime_or_a_random_source_in_authority_is_reported() {
-        for dependency in ["tokio", "rand", "aws-lc-rs", "tokio (dev)", "serde (build)"] {
+        for dependency in ["tokio", "rand", "getrandom", "tokio (dev)", "serde (build)"] {
             assert_eq!(
                 unlisted_authority_dependencies(&edges(&[("carrack-authority", dependency)])).len(),
                 1,

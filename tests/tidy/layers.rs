@@ -1,9 +1,10 @@
-//! Checks that API code is in the layer that `docs/architecture.md` assigns it to.
+//! Checks that code is in the layer that `docs/architecture.md` assigns it to.
 
 use std::sync::LazyLock;
 
 use regex::Regex;
 
+const AUTHORITY: &[&str] = &["authority/src"];
 const FRONT_ENDS: &[&str] = &["node/src/cli", "node/ui/src"];
 const HANDLERS: &[&str] = &["node/api/src/http"];
 const SERVICES: &[&str] = &["node/server/src/service"];
@@ -18,7 +19,7 @@ struct Rule {
     exceptions: &'static [&'static str],
 }
 
-static RULES: LazyLock<[Rule; 8]> = LazyLock::new(|| {
+static RULES: LazyLock<[Rule; 9]> = LazyLock::new(|| {
     let rule = |directories, pattern, advice, exceptions| Rule {
         directories,
         pattern: Regex::new(pattern).expect("invalid pattern"),
@@ -26,6 +27,13 @@ static RULES: LazyLock<[Rule; 8]> = LazyLock::new(|| {
         exceptions,
     };
     [
+        rule(
+            AUTHORITY,
+            // `digest` is the only module whose name starts with `d`.
+            r"aws_lc_rs::[^d]|useaws_lc_rs[^:]",
+            "use only `aws_lc_rs::digest`, because this crate must not use randomness",
+            &["x509/testing.rs"],
+        ),
         rule(FRONT_ENDS, r#""[A-Z]*/v1/"#, "use a constant from `carrack_client::endpoints`", &[]),
         rule(
             FRONT_ENDS,
