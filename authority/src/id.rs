@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 /// The ID of a server within its datacenter, starting at 1. An ID is never reused, even after the server is removed.
@@ -95,6 +96,20 @@ bytes_id!(
     Serial, 20, ":"
 );
 
+impl Digest {
+    /// Hashes `bytes` with aws-lc, which is faster than the `sha2` crate on CPUs without SHA instructions. Many small
+    /// updates would lose much of that gain, so concatenate the fields of a record first.
+    pub fn sha256(bytes: &[u8]) -> Self {
+        Self(digest(&SHA256, bytes).as_ref().try_into().expect("a SHA-256 digest has 32 bytes"))
+    }
+
+    /// Returns the first 16 hexadecimal digits.
+    pub fn to_short_hex(&self) -> String {
+        let prefix = self.0.first_chunk().expect("a digest has more than eight bytes");
+        format!("{:016x}", u64::from_be_bytes(*prefix))
+    }
+}
+
 impl KeyId {
     /// Converts a key identifier of any length by truncating or zero-padding it to 20 octets. Consul's roots use all 32
     /// octets of a SHA-256 digest.
@@ -152,7 +167,22 @@ fn parse_hex<const LENGTH: usize>(text: &str) -> Option<[u8; LENGTH]> {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest as _, Sha256};
+
     use super::*;
+
+    #[test]
+    fn sha256_matches_an_independent_implementation() {
+        let bytes = Vec::from_iter(0..=u8::MAX);
+
+        for length in 0..bytes.len() {
+            let expected = Sha256::digest(&bytes[..length]);
+            let digest = Digest::sha256(&bytes[..length]);
+
+            assert_eq!(digest, Digest(expected.into()));
+            assert_eq!(digest.to_short_hex(), format!("{expected:x}")[..16]);
+        }
+    }
 
     #[test]
     fn ids_round_trip_through_text() {

@@ -4,7 +4,6 @@
 use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::{
     id::{Digest, KeyId},
@@ -163,7 +162,7 @@ impl Der {
 
     /// Returns the SHA-256 of the bytes.
     pub fn digest(&self) -> Digest {
-        Digest(Sha256::digest(&self.0).into())
+        Digest::sha256(&self.0)
     }
 }
 

@@ -4,11 +4,10 @@
 pub mod external;
 
 use rustls_pki_types::{AlgorithmIdentifier, alg_id};
-use sha2::{Digest as _, Sha256};
 
 use super::der::{DerError, Reader, oid_text, tag};
 use crate::{
-    id::KeyId,
+    id::{Digest, KeyId},
     key::{Der, KeyKind, PublicKey},
 };
 
@@ -59,7 +58,7 @@ pub enum PublicKeyError {
 }
 
 fn key_id(bits: &[u8]) -> KeyId {
-    let digest: [u8; 32] = Sha256::digest(bits).into();
+    let Digest(digest) = Digest::sha256(bits);
     KeyId(*digest.first_chunk().expect("SHA-256 has more than 20 bytes"))
 }
 

@@ -1,5 +1,7 @@
 //! Which public keys are read, and which are refused before anything is computed with them.
 
+use sha2::{Digest as _, Sha256};
+
 use super::*;
 use crate::{
     key::Signer as _,

@@ -7,10 +7,9 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode, header},
     response::Response,
 };
-use carrack_authority::id::RequestId;
+use carrack_authority::id::{Digest, RequestId};
 use carrack_client::{header as names, warning::Warning};
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 
 use super::{error::HttpError, request::parameters::Consistency};
 
@@ -30,8 +29,6 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static(names::REQUEST_ID);
 
 /// The header with the content hash that the client passes to its next hash-based blocking query.
 pub const CONTENT_HASH: HeaderName = HeaderName::from_static(names::CONTENT_HASH);
-/// Number of hexadecimal digits in a content hash, the same as in Consul.
-const HASH_DIGITS: usize = 16;
 
 /// The indentation that Consul uses for pretty-printed JSON.
 const INDENT: &[u8] = b"    ";
@@ -164,11 +161,9 @@ impl<T> ResponseBuilder<T> {
     }
 }
 
-/// Computes the content hash for hash-based blocking queries.
+/// Computes the content hash for hash-based blocking queries. It has 16 hexadecimal digits, as in Consul.
 pub fn content_hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
-    let digest = parts.into_iter().fold(Sha256::new(), |digest, part| digest.chain_update(part)).finalize();
-    let digits: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    digits[..HASH_DIGITS].to_owned()
+    Digest::sha256(&Vec::from_iter(parts).concat()).to_short_hex()
 }
 
 /// Adds the header that reports the default ACL policy, which is always `deny`.
@@ -202,6 +197,11 @@ pub(crate) fn to_json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Vec<u8
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn content_hash_is_a_prefix_of_the_sha256_of_all_parts() {
+        assert_eq!(content_hash(["a", "bc"].map(str::as_bytes)), "ba7816bf8f01cfea");
+    }
 
     #[test]
     fn index_is_at_least_one_and_freshness_uses_consuls_headers() {

@@ -82,7 +82,7 @@ pub(super) struct SignedLeaf {
 /// Derives a leaf's default slot, the label that distinguishes one holder's leaves, from its public key. Only a leaf
 /// with the same key then supersedes the leaf. 64 bits are enough to distinguish one holder's keys.
 fn default_slot(public_key: &Digest) -> String {
-    public_key.0[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    public_key.to_short_hex()
 }
 
 /// Verifies the request and signs the leaf. This is all of the CPU-intensive work, so it runs outside the async
