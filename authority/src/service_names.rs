@@ -216,13 +216,16 @@ impl NamedServices {
     }
 
     pub fn for_service(&self, service: &Name) -> Option<&Arc<AssignedNames>> {
+        // Most datacenters have no records, so each leaf would hash its service's name in vain.
+        if self.by_key.is_empty() {
+            return None;
+        }
+
         self.find_by_key(ServiceNamesKey::new(service))
     }
 
     pub fn for_identity(&self, identity: &Identity) -> Option<&Arc<AssignedNames>> {
         match identity {
-            // Most datacenters have no records, so each leaf would hash its service's name in vain.
-            _ if self.by_key.is_empty() => None,
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => self.for_service(service),
             _ => None,
         }

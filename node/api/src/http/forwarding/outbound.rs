@@ -177,7 +177,7 @@ impl ForwardableRequest {
 
     fn build(&self, secret: Option<&PresentedSecret>, datacenter: Option<&str>) -> Result<ForwardedRequest, HttpError> {
         let caller = secret.and_then(|secret| match secret {
-            PresentedSecret::Text(_) => None,
+            PresentedSecret::Text { .. } => None,
             PresentedSecret::Digest(digest) => Some(AttestedCaller::TokenDigest(*digest)),
             PresentedSecret::Server => Some(AttestedCaller::Server),
         });

@@ -74,8 +74,9 @@ impl Consistency {
 /// The credential that a request presents. It is not validated, and is never printed.
 #[derive(Clone)]
 pub enum PresentedSecret {
-    /// A client's token secret, which may not be a UUID.
-    Text(Zeroizing<String>),
+    /// A client's token secret, which may not be a UUID. The digest is cached, because a request is authorized several
+    /// times.
+    Text { text: Zeroizing<String>, digest: Option<Digest> },
     /// The digest of a secret that a client has presented to the primary.
     Digest(Digest),
     /// The identity of a server that has checked its client's permission to read a status route.
@@ -93,19 +94,22 @@ impl From<AttestedCaller> for PresentedSecret {
 
 impl PresentedSecret {
     fn new(secret: Zeroizing<String>) -> Self {
-        Self::Text(if secret.len() <= SECRET_BYTES_MAX { secret } else { Zeroizing::default() })
+        let text = if secret.len() <= SECRET_BYTES_MAX { secret } else { Zeroizing::default() };
+        let digest = parse_uuid(&text).filter(|secret| !secret.is_nil()).as_ref().map(secret_digest);
+        Self::Text { text, digest }
     }
 
     /// Parses the secret as a hyphenated UUID. Returns `None` for any other text, which cannot be a valid secret.
     pub fn as_uuid(&self) -> Option<Uuid> {
-        if let Self::Text(text) = self { parse_uuid(text) } else { None }
+        if let Self::Text { text, .. } = self { parse_uuid(text) } else { None }
     }
 
     /// Returns the digest by which the token is looked up. The nil UUID has none, because it is the anonymous token's.
     pub fn digest(&self) -> Option<Digest> {
         match self {
+            Self::Text { digest, .. } => *digest,
             Self::Digest(digest) => Some(*digest),
-            _ => self.as_uuid().filter(|secret| !secret.is_nil()).as_ref().map(secret_digest),
+            Self::Server => None,
         }
     }
 }
@@ -199,8 +203,7 @@ impl Parameters {
         parameters.metrics_form = MetricsFormat::negotiate(headers);
 
         parameters.secret = parameters.take_secret(headers);
-        parameters.bootstrap_secret =
-            headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret::Text(secret_text(value)));
+        parameters.bootstrap_secret = headers.get(BOOTSTRAP_SECRET).map(secret_text).map(PresentedSecret::new);
         parameters.is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
         Ok(parameters)
     }
