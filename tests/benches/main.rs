@@ -1,6 +1,6 @@
 //! Benchmarks that drive real server processes with closed-loop clients, and measure the machine's hardware limits in
-//! the same run. They print results and enforce no thresholds. Run one with `cargo run --release -p carrack-tests --bin
-//! bench -- <benchmark>`.
+//! the same run. They print results, and only `soak` enforces thresholds. Run one with `cargo run --release -p
+//! carrack-tests --bin bench -- <benchmark>`.
 
 mod acknowledgements;
 mod acme;
@@ -9,6 +9,7 @@ mod authorize;
 mod backup;
 mod catalog;
 mod client;
+mod comparison;
 mod crls;
 mod figures;
 mod follower;
@@ -29,6 +30,7 @@ mod proxy;
 mod restart;
 mod rotation;
 mod scale;
+mod soak;
 mod tokens;
 mod ui;
 
@@ -85,6 +87,8 @@ enum Benchmark {
     Backup(backup::BackupArguments),
     /// Time to render each view of the web UI in a large datacenter
     Ui(ui::UiArguments),
+    /// Tables, memory, disk use and open files under an hour of churn; fails unless all of them level off
+    Soak(soak::SoakArguments),
 }
 
 fn main() -> anyhow::Result<()> {
@@ -109,5 +113,6 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Backup(arguments) => backup::run(&arguments),
         Benchmark::Ui(arguments) => ui::run(&arguments),
         Benchmark::Memory(arguments) => memory::run(&arguments),
+        Benchmark::Soak(arguments) => soak::run(&arguments),
     }
 }

@@ -22,12 +22,13 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use carrack_tests::{binary, cluster::Cluster, http::Http, load, program, server::Server};
+use carrack_tests::{cluster::Cluster, http::Http, load, program, server::Server};
 use clap::{Args, ValueEnum};
 use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair, SanType};
 use serde_json::json;
 
 use crate::{
+    comparison::{Build, Comparison},
     figures::{Figures, progress},
     http_load,
     issuing::{CLIENTS, Workload, create_tokens, leaf_requests, new_service},
@@ -55,15 +56,9 @@ pub(crate) struct PeersArguments {
     /// Products to measure; default: carrack, and each other product whose program is on PATH
     #[arg(long, value_delimiter = ',')]
     only: Vec<Product>,
-    /// Another carrack binary to measure in the same run; may be repeated
-    #[arg(long, value_name = "FILE")]
-    compare_with: Vec<PathBuf>,
     /// Numbers of concurrent clients
     #[arg(long, value_delimiter = ',', default_value = "64,1")]
     clients: Vec<NonZero<usize>>,
-    /// Number of runs of each product
-    #[arg(long, default_value = "3")]
-    runs: NonZero<usize>,
     /// Length of each measurement in seconds
     #[arg(long, default_value = "5")]
     seconds: NonZero<u64>,
@@ -73,6 +68,8 @@ pub(crate) struct PeersArguments {
     /// Write an SVG chart of the issuing rates with the first number of clients
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
+    #[command(flatten)]
+    comparison: Comparison,
     /// Print every sample as JSON instead of a table
     #[arg(long)]
     json: bool,
@@ -136,9 +133,9 @@ impl Load for Workload {
 pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
     let contenders = find_contenders(arguments)?;
     let mut figures = Figures::default();
-    for run in 1..=arguments.runs.get() {
-        for Contender { product, program, title } in &contenders {
-            progress(&format!("run {run} of {}: {title}", arguments.runs));
+    for order in arguments.comparison.schedule(&contenders) {
+        for Contender { product, program, title } in order {
+            progress(&format!("measuring {title}"));
             let deployment = match product {
                 Product::Carrack => start_carrack(program),
                 Product::Vault | Product::Bao => vault::start(program),
@@ -167,14 +164,10 @@ pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
 fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>> {
     let is_selected = |product| arguments.only.is_empty() || arguments.only.contains(&product);
     let mut contenders = Vec::new();
-    if is_selected(Product::Carrack) {
-        let program = binary::carrack().into();
-        contenders.push(Contender { product: Product::Carrack, program, title: "carrack".into() });
-    }
 
-    for path in &arguments.compare_with {
-        let program = path.canonicalize().with_context(|| format!("cannot find --compare-with {}", path.display()))?;
-        contenders.push(Contender { product: Product::Carrack, title: program.display().to_string(), program });
+    let under_test = is_selected(Product::Carrack).then(Build::under_test);
+    for Build { program, title } in under_test.into_iter().chain(arguments.comparison.other_builds()?) {
+        contenders.push(Contender { product: Product::Carrack, program, title });
     }
 
     let peers = [

@@ -1,4 +1,4 @@
-//! Reads the CPU time, bytes written and memory of a process from proc(5).
+//! Reads the CPU time, bytes written, memory and open files of a process from proc(5).
 
 use std::{fs, io::ErrorKind, path::Path, thread, time::Duration};
 
@@ -73,6 +73,11 @@ pub(crate) fn mean_cpu_percent(processes: &[u32], duration: Duration) -> anyhow:
     let before = cpu_seconds(processes)?;
     thread::sleep(duration);
     Ok((cpu_seconds(processes)? - before) * 100.0 / duration.as_secs_f64() / processes.len() as f64)
+}
+
+/// Counts the open file descriptors of a process, including its sockets.
+pub(crate) fn open_files(process: u32) -> anyhow::Result<usize> {
+    Ok(fs::read_dir(format!("/proc/{process}/fd"))?.count())
 }
 
 /// Returns the size of a file, or of all files below a directory, in MiB.

@@ -14,6 +14,7 @@ use clap::Args;
 use tokio::time::Instant;
 
 use crate::{
+    comparison::{Build, Comparison},
     figures::{Figures, progress},
     issuing::Workload,
     latencies::Latencies,
@@ -30,18 +31,28 @@ pub(crate) struct RestartArguments {
     /// Minimum number of unexpired certificates, each for a different service
     #[arg(long, default_value = "250000")]
     certificates: NonZero<usize>,
-    /// Number of times that the leader is killed and restarted
+    /// Number of times that the leader is killed and restarted in each run
     #[arg(long, default_value_t = 5)]
     kills: usize,
+    #[command(flatten)]
+    comparison: Comparison,
     /// Print every sample as JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(arguments: &RestartArguments) -> anyhow::Result<()> {
-    let mut cluster = Cluster::form(3);
     let mut figures = Figures::default();
-    let mut add = |row: &str, value| figures.add("carrack", row, value);
+    let result = arguments.comparison.for_each_build(|build| measure(build, arguments, &mut figures));
+
+    // Print the partial results even if the benchmark failed, because they took minutes to measure.
+    figures.print(arguments.json)?;
+    result
+}
+
+fn measure(build: &Build, arguments: &RestartArguments, figures: &mut Figures) -> anyhow::Result<()> {
+    let mut cluster = Cluster::form_with_binary(&build.program, 3);
+    let mut add = |row: &str, value| figures.add(&build.title, row, value);
 
     fill(&cluster, arguments.certificates.get(), &mut add)?;
     for server in &cluster.servers {
@@ -64,7 +75,7 @@ pub(crate) fn run(arguments: &RestartArguments) -> anyhow::Result<()> {
         add("memory after a restart, MiB", memory(cluster.server(&leader).process_id())?.resident_mib);
     }
 
-    figures.print(arguments.json)
+    Ok(())
 }
 
 /// Starts a stopped server, and returns the seconds until it is ready and has caught up.

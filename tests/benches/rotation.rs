@@ -1,5 +1,5 @@
 //! Measures root rotations in a federation with real agents: the time until the new root is active, and until no leaf in
-//! use chains to an old root. The same run measures how long the servers take to issue that many leaves directly.
+//! use chains to an old root. Each run then measures how long the servers take to issue that many leaves directly.
 
 use std::{num::NonZero, path::Path, thread, time::Duration};
 
@@ -12,6 +12,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 
 use crate::{
+    comparison::{Build, Comparison},
     figures::{Figures, progress},
     http_load::{self, Connection},
     issuing::{CLIENTS, RequestEncoder, Workload, create_tokens, leaf_requests, put},
@@ -21,11 +22,10 @@ use crate::{
 const SERVERS: usize = 3;
 /// The timeout for one rotation.
 const TIMEOUT: Duration = Duration::from_secs(3600);
-/// The pause between root rotations. It covers the minimum interval between renewals of an agent's own certificate.
+/// The pause before a root rotation. It covers the minimum interval between renewals of an agent's own certificate.
 const PAUSE: Duration = Duration::from_secs(6);
 /// The interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const COLUMN: &str = "carrack";
 
 /// Options of the `rotation` benchmark.
 #[derive(Args)]
@@ -45,33 +45,38 @@ pub(crate) struct RotationArguments {
     /// Taint each old root, which also disables the pacing of earlier releases
     #[arg(long)]
     taint: bool,
-    /// Number of consecutive rotations
-    #[arg(long, default_value_t = 3)]
-    rotations: usize,
+    /// Number of consecutive rotations in each run; only the first is compared with direct issuing
+    #[arg(long, default_value = "1")]
+    rotations: NonZero<usize>,
     /// Key type of the new roots
     #[arg(long, default_value = "ec-p256")]
     key_type: String,
     /// Keep the roots in a Vault server that the benchmark starts
     #[arg(long)]
     vault: bool,
+    #[command(flatten)]
+    comparison: Comparison,
     /// Print every sample as JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-fn form_federation(arguments: &RotationArguments) -> Vec<Cluster> {
+fn form_federation(build: &Build, arguments: &RotationArguments) -> Vec<Cluster> {
     let flag = arguments.renewals_per_second.map(|rate| format!("--renewals-per-second={rate}"));
     let flags = Vec::from_iter(flag.as_deref());
-    let mut datacenters = vec![Cluster::form_with(SERVERS, &flags)];
+
+    let mut datacenters = vec![Cluster::form_with_binary_and_flags(&build.program, SERVERS, &flags)];
     for number in 2..=arguments.datacenters.get() {
-        datacenters.push(Cluster::form_secondary_with(SERVERS, &format!("dc{number}"), &datacenters[0], &flags));
+        let name = format!("dc{number}");
+        datacenters.push(Cluster::form_secondary_with_binary(&build.program, SERVERS, &name, &datacenters[0], &flags));
     }
     datacenters
 }
 
-fn start_agent(cluster: &Cluster, number: usize, directory: &Path) -> Agent {
+fn start_agent(build: &Build, cluster: &Cluster, number: usize, directory: &Path) -> Agent {
     let name = format!("host-{number}");
     let mut agent = Agent::new(&name, directory);
+    agent.program = Some(build.program.clone());
     agent.start(Some(&cluster.agent_token(&name)));
     agent.wait_until_ready();
     agent
@@ -93,9 +98,20 @@ async fn fill_caches(agents: &[Agent], requests: &RequestEncoder, leaves: usize)
 }
 
 pub(crate) fn run(arguments: &RotationArguments) -> anyhow::Result<()> {
-    let mut figures = measure_rotations(arguments)?;
-    figures.add(COLUMN, "issuing as many certificates directly, s", time_direct_issuance(arguments)?);
-    figures.print(arguments.json)
+    let mut figures = Figures::default();
+    let result = arguments.comparison.for_each_build(|build| {
+        let mut add = |row: &str, value| figures.add(&build.title, row, value);
+        let rotation_seconds = measure_rotations(build, arguments, &mut add)?;
+        let direct_seconds = time_direct_issuance(build, arguments)?;
+
+        add("issuing as many certificates directly, s", direct_seconds);
+        add("ratio of the rotation to direct issuing", rotation_seconds / direct_seconds);
+        Ok(())
+    });
+
+    // Print the partial results even if the benchmark failed, because they took minutes to measure.
+    figures.print(arguments.json)?;
+    result
 }
 
 fn create_replicated_tokens(datacenters: &[Cluster]) -> anyhow::Result<Vec<String>> {
@@ -105,9 +121,9 @@ fn create_replicated_tokens(datacenters: &[Cluster]) -> anyhow::Result<Vec<Strin
 }
 
 /// Uses a new federation that holds as many certificates as before the first rotation, because size affects the rate.
-fn time_direct_issuance(arguments: &RotationArguments) -> anyhow::Result<f64> {
+fn time_direct_issuance(build: &Build, arguments: &RotationArguments) -> anyhow::Result<f64> {
     progress("issuing directly");
-    let datacenters = form_federation(arguments);
+    let datacenters = form_federation(build, arguments);
     let leaves = arguments.leaves.get();
     let addresses = datacenters.iter().flat_map(|cluster| &cluster.servers).map(|server| server.http).collect();
     let workload = Workload { addresses, requests: leaf_requests(create_replicated_tokens(&datacenters)?) };
@@ -118,14 +134,19 @@ fn time_direct_issuance(arguments: &RotationArguments) -> anyhow::Result<f64> {
     Ok(started.elapsed().as_secs_f64() * leaves as f64 / issued as f64)
 }
 
-fn measure_rotations(arguments: &RotationArguments) -> anyhow::Result<Figures> {
-    let datacenters = form_federation(arguments);
+/// Returns the seconds that the first rotation took to renew every certificate.
+fn measure_rotations(
+    build: &Build,
+    arguments: &RotationArguments,
+    add: &mut dyn FnMut(&str, f64),
+) -> anyhow::Result<f64> {
+    let datacenters = form_federation(build, arguments);
     let directory = tempfile::tempdir()?;
     let leaves = arguments.leaves.get();
     let operator = datacenters[0].any().client().with_token(&datacenters[0].token);
     let requests = leaf_requests(create_replicated_tokens(&datacenters)?);
     let hosts = datacenters.iter().cycle().take(arguments.agents.get()).enumerate();
-    let agents = Vec::from_iter(hosts.map(|(number, cluster)| start_agent(cluster, number, directory.path())));
+    let agents = Vec::from_iter(hosts.map(|(number, cluster)| start_agent(build, cluster, number, directory.path())));
 
     progress("filling the agents' caches");
     http_load::runtime()?.block_on(fill_caches(&agents, &requests, leaves))?;
@@ -136,18 +157,20 @@ fn measure_rotations(arguments: &RotationArguments) -> anyhow::Result<Figures> {
         ("servers", servers.iter().copied().map(Server::process_id).collect()),
         ("agents", agents.iter().map(Agent::process_id).collect()),
     ];
-    let mut figures = Figures::default();
-    for number in 1..=arguments.rotations {
+
+    let mut durations = Vec::new();
+    for number in 1..=arguments.rotations.get() {
+        thread::sleep(PAUSE);
         progress(&format!("rotation {number}"));
         let before = [cpu_seconds(&groups[0].1)?, cpu_seconds(&groups[1].1)?];
-        rotate(&datacenters, arguments, &mut figures)?;
+        durations.push(rotate(&datacenters, arguments, add)?);
+
         for ((name, processes), before) in groups.iter().zip(before) {
             let micros = (cpu_seconds(processes)? - before) * 1e6 / leaves as f64;
-            figures.add(COLUMN, &format!("CPU per certificate on the {name}, µs"), micros);
+            add(&format!("CPU per certificate on the {name}, µs"), micros);
         }
-        thread::sleep(PAUSE);
     }
-    Ok(figures)
+    Ok(durations[0])
 }
 
 fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
@@ -167,8 +190,12 @@ fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
     Ok(vault)
 }
 
-/// Rotates the root, and records the seconds from the request to each stage.
-fn rotate(datacenters: &[Cluster], arguments: &RotationArguments, figures: &mut Figures) -> anyhow::Result<()> {
+/// Rotates the root, and records the seconds from the request to each stage. Returns those of the last stage.
+fn rotate(
+    datacenters: &[Cluster],
+    arguments: &RotationArguments,
+    add: &mut dyn FnMut(&str, f64),
+) -> anyhow::Result<f64> {
     let clients = Vec::from_iter(datacenters.iter().map(|cluster| cluster.any().client().with_token(&cluster.token)));
     let read = |client: &Http| client.read("/v1/carrack/ca?stale").map_err(anyhow::Error::msg);
 
@@ -179,8 +206,10 @@ fn rotate(datacenters: &[Cluster], arguments: &RotationArguments, figures: &mut 
             ensure!(started.elapsed() < TIMEOUT, "timed out before this stage: {stage}");
             thread::sleep(POLL_INTERVAL);
         }
-        figures.add(COLUMN, &format!("{stage}, s"), started.elapsed().as_secs_f64());
-        Ok(())
+
+        let seconds = started.elapsed().as_secs_f64();
+        add(&format!("{stage}, s"), seconds);
+        Ok(seconds)
     };
 
     let is_finished = |status: &Value| status["LastRotation"]["ID"] == rotation["ID"];

@@ -21,6 +21,7 @@ use serde_json::json;
 
 use self::fleet::Fleet;
 use crate::{
+    comparison::{Build, Comparison},
     figures::{Figures, progress},
     issuing::{CLIENTS, put},
     process::{disk_mib, mean_cpu_percent, mean_memory_mib},
@@ -58,25 +59,31 @@ pub(crate) struct ScaleArguments {
     /// Length of the idle measurement in seconds; periodic checks run once a minute
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..))]
     idle_seconds: u64,
+    #[command(flatten)]
+    comparison: Comparison,
     /// Print every sample as JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn run(arguments: &ScaleArguments) -> anyhow::Result<()> {
+    let idle = Duration::from_secs(arguments.idle_seconds);
     let mut figures = Figures::default();
-    let result = arguments.factors.iter().try_for_each(|factor| {
-        let column = format!("{factor} x");
-        let idle = Duration::from_secs(arguments.idle_seconds);
-        measure(usize::from(*factor), idle, &mut |row, value| figures.add(&column, row, value))
+
+    let result = arguments.comparison.for_each_build(|build| {
+        arguments.factors.iter().try_for_each(|factor| {
+            let column = build.column(&format!("{factor} x"));
+            measure(build, usize::from(*factor), idle, &mut |row, value| figures.add(&column, row, value))
+        })
     });
+
     // Print the partial results even if the benchmark failed, because they took minutes to measure.
     figures.print(arguments.json)?;
     result
 }
 
-fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
-    let mut primary = Cluster::form(5);
+fn measure(build: &Build, factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
+    let mut primary = Cluster::form_with_binary(&build.program, 5);
     let operator = primary.leader_server().client().with_token(&primary.token);
     progress(&format!("{factor} x: creating tokens and intentions"));
     let next = Arc::new(AtomicUsize::new(0));
@@ -87,7 +94,7 @@ fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> any
     progress("joining secondaries");
     let _secondaries = ["dc2", "dc3"].map(|name| {
         let started = wait::now();
-        let secondary = Cluster::form_secondary(1, name, &primary);
+        let secondary = Cluster::form_secondary_with_binary(&build.program, 1, name, &primary, &[]);
         wait_until_replicated(&secondary);
         add("catch-up of a new secondary, s", started.elapsed().as_secs_f64());
         secondary

@@ -7,6 +7,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
+    binary,
     command::CommandResult,
     issuance::IssuanceLog,
     server::{Server, Start},
@@ -58,7 +59,16 @@ impl Cluster {
     /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form_with_binary(program: &Path, size: usize) -> Self {
-        Self::bootstrap(size, &[], None, None, Some(program), None)
+        Self::form_with_binary_and_flags(program, size, &[])
+    }
+
+    /// Like [`Self::form_with`], but runs `program` instead of the build under test.
+    ///
+    /// # Panics
+    /// Panics if the cluster does not form in time.
+    #[track_caller]
+    pub fn form_with_binary_and_flags(program: &Path, size: usize, flags: &[&str]) -> Self {
+        Self::bootstrap(size, flags, None, None, Some(program), None)
     }
 
     /// Forms a datacenter whose servers reach each other over `links`, with the default Raft timing.
@@ -94,6 +104,21 @@ impl Cluster {
     /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form_secondary_with(size: usize, datacenter: &str, primary: &Self, flags: &[&str]) -> Self {
+        Self::form_secondary_with_binary(binary::carrack(), size, datacenter, primary, flags)
+    }
+
+    /// Like [`Self::form_secondary_with`], but runs `program` instead of the build under test.
+    ///
+    /// # Panics
+    /// Panics if the cluster does not form in time.
+    #[track_caller]
+    pub fn form_secondary_with_binary(
+        program: &Path,
+        size: usize,
+        datacenter: &str,
+        primary: &Self,
+        flags: &[&str],
+    ) -> Self {
         let token = primary.federation_token(datacenter);
         let primary_tokens = Some((token.as_str(), primary.token.as_str()));
         Self::bootstrap(
@@ -101,7 +126,7 @@ impl Cluster {
             &[&["--datacenter", datacenter], flags].concat(),
             primary.wan.clone(),
             primary_tokens,
-            None,
+            Some(program),
             None,
         )
     }
