@@ -10,7 +10,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [rustdoc, site, fuzz, upgrade, providers, release, packaging, guest, openapi, chaos, runbooks, libraries, slow, regressions, seeds, mutants]
+        stage: [rustdoc, site, fuzz, upgrade, providers, release, packaging, guest, openapi, chaos, soak, runbooks, libraries, slow, regressions, seeds, mutants]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
@@ -24,3 +24,8 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/tools
       - run: .ci/full ${{ matrix.stage }}
+      - if: ${{ !cancelled() && matrix.stage == 'soak' }}
+        uses: actions/upload-artifact@v7
+        with:
+          name: soak
+          path: target/soak.svg
