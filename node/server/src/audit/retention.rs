@@ -9,6 +9,7 @@ use carrack_authority::time::{Timestamp, format_short_duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    query::Cursor,
     record::{LogName, Record},
     segments::Segments,
 };
@@ -51,8 +52,8 @@ impl Deleted {
 
 /// Deletes the oldest file of a log. Returns `false` if the log has only the file that is being written.
 fn delete_oldest(log: &Segments, deleted: &mut Deleted) -> io::Result<bool> {
-    let Some((file, text)) = log.read_oldest()? else { return Ok(false) };
-    text.lines().rev().find_map(Record::parse).inspect(|record| deleted.add(record));
+    let Some((file, size)) = log.oldest()? else { return Ok(false) };
+    log.last_record(file, size)?.inspect(|record| deleted.add(record));
     log.remove(file).map(|()| true)
 }
 
@@ -74,24 +75,54 @@ pub(super) fn archive(changes: &Segments, archive: &mut Segments, deleted: &mut 
             return Ok(false);
         }
 
-        let Some((file, text)) = changes.read_oldest()? else { break };
-        // A damaged record must not get a new, valid hash.
-        let records = text.lines().filter_map(|line| Some((Record::parse_verified(line)?.0, line.len() as u64)));
-        let mut to_archive = VecDeque::new();
+        let Some((file, size)) = changes.oldest()? else { break };
         let mut deleted_after = *deleted;
-        for (record, bytes) in records {
-            if record.is_delegated {
-                deleted_after.add(&record);
-            } else {
-                archived += bytes;
-                to_archive.push_back(Record { log: LogName::Archive, ..record });
-            }
-        }
+        archived += archive_file(changes, file, size, archive, &mut deleted_after)?;
 
-        // If a crash interrupts this step, the next one skips the changes that the archive already has.
-        archive.append(&mut to_archive, |_, _| {})?;
         changes.remove(file)?;
         *deleted = deleted_after;
     }
     Ok(true)
+}
+
+/// Appends the records of one file of `changes` to `archive`, and returns their size. Delegated records are added to
+/// `deleted` instead.
+///
+/// It copies one page at a time, because a parsed record needs several times as much memory as its line.
+fn archive_file(
+    changes: &Segments,
+    file: u64,
+    size: u64,
+    archive: &mut Segments,
+    deleted: &mut Deleted,
+) -> io::Result<u64> {
+    let mut cursor = Cursor { file, offset: 0 };
+    let mut archived = 0;
+
+    loop {
+        let page = changes.read_page(cursor, size)?;
+        if page.is_empty() {
+            return Ok(archived);
+        }
+        cursor.offset += page.len() as u64;
+
+        let mut to_archive = VecDeque::new();
+        for line in String::from_utf8_lossy(&page).lines() {
+            // A damaged record must not get a new, valid hash.
+            let Some((record, _)) = Record::parse_verified(line) else { continue };
+            if record.is_delegated {
+                deleted.add(&record);
+            } else {
+                archived += line.len() as u64;
+                to_archive.push_back(Record { log: LogName::Archive, ..record });
+            }
+        }
+
+        // A retry after an error skips the copied pages. After a crash, `append` skips the changes that it already has.
+        let is_copied = archive.copied_to.is_some_and(|end| end.file == file && end.offset >= cursor.offset);
+        if !is_copied {
+            archive.append(&mut to_archive, |_, _| {})?;
+            archive.copied_to = Some(cursor);
+        }
+    }
 }

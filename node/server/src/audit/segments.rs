@@ -16,7 +16,7 @@ use super::{
 
 /// The number of files into which a log's budget is divided. Deleting one file frees at most this fraction.
 const FILES_MIN: u64 = 8;
-/// Maximum size of a file. A restart reads the newest file to find the end of the chain.
+/// Maximum size of a file. Other writes wait while one file is archived.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The number of bytes that one read scans. It is several times the size of the largest record.
 const PAGE_BYTES: u64 = 1 << 20;
@@ -44,11 +44,13 @@ pub(super) struct Segments {
     is_dirty: bool,
     /// The last index of the Raft log when the server started.
     pub(super) log_end: u64,
+    /// In the archive, the end of the last page that this process has copied from `changes`.
+    pub(super) copied_to: Option<Cursor>,
 }
 
 impl Segments {
     pub(super) const fn new(log: LogName, files: Arc<dyn AuditFiles>, budget: u64) -> Self {
-        Self { log, files, budget, tail: None, is_dirty: false, log_end: 0 }
+        Self { log, files, budget, tail: None, is_dirty: false, log_end: 0, copied_to: None }
     }
 
     /// Returns whether a committed change is known to be in the files already.
@@ -75,37 +77,59 @@ impl Segments {
         }
 
         let mut tail = Tail { sequence: 0, hash: NO_RECORD, file: 0, length: 0, change: None };
-        for (number, size) in self.sizes()?.into_iter().rev() {
-            let name = self.log.file_name(number);
-            let start = size.saturating_sub(2 * FILE_BYTES_MAX);
-            let mut bytes = self.files.read(&name, start, size - start)?;
+        let mut sizes = self.sizes()?;
+        if let Some((file, size)) = sizes.iter_mut().next_back() {
+            *size = self.remove_incomplete_line(*file, *size)?;
+            tail.file = *file;
+            tail.length = *size;
+        }
 
-            if tail.file == 0 {
-                bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
-                tail.file = number;
-                tail.length = start + bytes.len() as u64;
-                if tail.length < size {
-                    log::warn!(file = name, "removing an incomplete line from the end of the audit log");
-                }
-                // This also syncs the records that the previous process wrote just before it was killed.
-                self.files.truncate(&name, tail.length)?;
-            }
-
-            for (record, hash) in String::from_utf8_lossy(&bytes).lines().rev().filter_map(Record::parse_verified) {
-                if tail.sequence == 0 {
-                    tail.sequence = record.sequence;
-                    tail.hash = hash;
-                }
-                tail.change = record.change_id().map(|(time, index, position, _)| (index, position, time));
-                if tail.change.is_some() || self.log == LogName::Denials {
-                    self.tail = Some(tail);
-                    return Ok(());
-                }
-            }
+        if let Some((record, hash)) = self.find_last(&sizes, Record::parse_verified)? {
+            tail.sequence = record.sequence;
+            tail.hash = hash;
+        }
+        if self.log != LogName::Denials {
+            let change = self.find_last(&sizes, |line| Record::parse_verified(line)?.0.change_id())?;
+            tail.change = change.map(|(time, index, position, _)| (index, position, time));
         }
 
         self.tail = Some(tail);
         Ok(())
+    }
+
+    /// Truncates a file after its last line break, and returns its new size.
+    fn remove_incomplete_line(&self, file: u64, size: u64) -> io::Result<u64> {
+        let name = self.log.file_name(file);
+        let mut length = size;
+        while length > 0 {
+            let start = length.saturating_sub(PAGE_BYTES);
+            let bytes = self.files.read(&name, start, length - start)?;
+            length = start;
+            if let Some(line_break) = bytes.iter().rposition(|byte| *byte == b'\n') {
+                length += line_break as u64 + 1;
+                break;
+            }
+        }
+
+        if length < size {
+            log::warn!(file = name, "removing an incomplete line from the end of the audit log");
+        }
+        // This also syncs the records that the previous process wrote just before it was killed.
+        self.files.truncate(&name, length)?;
+        Ok(length)
+    }
+
+    /// Returns the value of the newest line that `parse` accepts, among the files in `sizes`.
+    fn find_last<T>(&self, sizes: &BTreeMap<u64, u64>, parse: impl Fn(&str) -> Option<T>) -> io::Result<Option<T>> {
+        let mut query = Query { cursor: Cursor::END, ..Query::default() };
+        loop {
+            let page = self.read_backwards(sizes, &query, usize::MAX)?;
+            let found = page.lines.iter().find_map(|line| parse(line));
+            if found.is_some() || !page.has_more {
+                return Ok(found);
+            }
+            query.cursor = page.cursor;
+        }
     }
 
     /// Appends the records in `pending` durably, and removes them from it. Changes that the files already have are
@@ -175,14 +199,25 @@ impl Segments {
         Ok(self.sizes()?.values().sum())
     }
 
-    /// Returns the number and the text of the oldest file, unless it is the newest too.
-    pub(super) fn read_oldest(&self) -> io::Result<Option<(u64, String)>> {
-        let sizes = self.sizes()?;
-        let Some((file, size)) = sizes.first_key_value().filter(|_| sizes.len() > 1) else { return Ok(None) };
+    /// Returns the number and the size of the oldest file, unless it is the newest too.
+    pub(super) fn oldest(&self) -> io::Result<Option<(u64, u64)>> {
+        let mut sizes = self.sizes()?;
+        Ok(sizes.pop_first().filter(|_| !sizes.is_empty()))
+    }
 
-        let start = size.saturating_sub(2 * FILE_BYTES_MAX);
-        let bytes = self.files.read(&self.log.file_name(*file), start, size - start)?;
-        Ok(Some((*file, String::from_utf8_lossy(&bytes).into_owned())))
+    /// Returns the newest readable record of a file.
+    pub(super) fn last_record(&self, file: u64, size: u64) -> io::Result<Option<Record>> {
+        self.find_last(&BTreeMap::from([(file, size)]), Record::parse)
+    }
+
+    /// Reads one page of lines from a file of `size` bytes. The page is empty at the end of the file.
+    pub(super) fn read_page(&self, start: Cursor, size: u64) -> io::Result<Vec<u8>> {
+        let name = self.log.file_name(start.file);
+        let mut bytes = self.files.read(&name, start.offset, PAGE_BYTES.min(size - start.offset))?;
+        if start.offset + (bytes.len() as u64) < size {
+            bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(bytes.len(), |end| end + 1));
+        }
+        Ok(bytes)
     }
 
     pub(super) fn remove(&self, file: u64) -> io::Result<()> {
@@ -211,12 +246,7 @@ impl Segments {
             return Ok(Page { lines: Vec::new(), cursor: query.cursor, has_more: false });
         };
 
-        let mut bytes =
-            self.files.read(&self.log.file_name(start.file), start.offset, PAGE_BYTES.min(size - start.offset))?;
-        if start.offset + (bytes.len() as u64) < size {
-            bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(bytes.len(), |end| end + 1));
-        }
-
+        let bytes = self.read_page(start, size)?;
         let text = String::from_utf8_lossy(&bytes);
         let lines = text.split_terminator('\n').filter(|line| query.filter.keeps(line)).map(str::to_owned).collect();
         let cursor = Cursor { offset: start.offset + bytes.len() as u64, ..start };

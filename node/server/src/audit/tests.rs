@@ -1,6 +1,16 @@
 //! Tests of the audit log's files, with a real directory.
 
-use std::{collections::VecDeque, fs, io::Write, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fs,
+    io::{self, Write},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use carrack_authority::{
     audit::{Actor, Origin},
@@ -48,6 +58,45 @@ impl Fixture {
 
     fn indexes(&self) -> Vec<u64> {
         self.lines().iter().map(|line| Record::parse(line).unwrap().index.unwrap()).collect()
+    }
+}
+
+/// Records the length of the largest read, and can refuse to remove files.
+struct ObservedFiles {
+    files: Arc<dyn AuditFiles>,
+    largest_read: AtomicU64,
+    refuses_removal: AtomicBool,
+}
+
+impl ObservedFiles {
+    fn new(fixture: &Fixture) -> Arc<Self> {
+        Arc::new(Self { files: fixture.files.clone(), largest_read: 0.into(), refuses_removal: false.into() })
+    }
+}
+
+impl AuditFiles for ObservedFiles {
+    fn list(&self) -> io::Result<BTreeMap<String, u64>> {
+        self.files.list()
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Vec<u8>> {
+        self.largest_read.fetch_max(length, Ordering::Relaxed);
+        self.files.read(name, offset, length)
+    }
+
+    fn append(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.files.append(name, bytes)
+    }
+
+    fn truncate(&self, name: &str, length: u64) -> io::Result<()> {
+        self.files.truncate(name, length)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        if self.refuses_removal.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        self.files.remove(name)
     }
 }
 
@@ -148,6 +197,53 @@ fn delegated_records_displace_no_other_record_and_their_deletion_is_reported_whi
             .problem(minute, Timestamp(6000))
             .is_some_and(|problem| problem.contains("`archive`"))
     );
+}
+
+#[test]
+fn opening_archiving_and_deleting_never_read_a_whole_file() {
+    let fixture = Fixture::new();
+    let files = ObservedFiles::new(&fixture);
+    let open = |log| Segments::new(log, files.clone(), 10 << 20);
+    let large = |record| Record { target: "x".repeat(32 << 10), ..record };
+    append(&mut open(LogName::Changes), changes(1..=40, 0).into_iter().map(large).collect());
+
+    // A crash has left more than a page of zeros at the end of the full file.
+    fs::OpenOptions::new().append(true).open(fixture.path(1)).unwrap().set_len(3 << 20).unwrap();
+    let mut log = open(LogName::Changes);
+    append(&mut log, changes(40..=41, 0));
+    assert!(fixture.indexes().into_iter().eq(1..=41));
+
+    let mut archive = open(LogName::Archive);
+    let mut deleted = Deleted::default();
+    log.budget = BUDGET;
+    retention::archive(&log, &mut archive, &mut deleted).unwrap();
+    let archived = read_all(&archive, Query::default());
+    assert!(archived.iter().map(|line| Record::parse(line).unwrap().index.unwrap()).eq(1..=40));
+    assert_eq!(verify(&archived, &[]).problems, [""; 0]);
+
+    append(&mut archive, changes([41], 0));
+    archive.budget = BUDGET;
+    retention::trim(&archive, &mut deleted).unwrap();
+    assert!(deleted.problem(Duration::from_millis(1), Timestamp(40)).is_some());
+
+    assert_eq!(files.largest_read.load(Ordering::Relaxed), 1 << 20);
+}
+
+#[test]
+fn a_retry_after_an_error_archives_no_record_twice() {
+    let fixture = Fixture::new();
+    let files = ObservedFiles::new(&fixture);
+    let mut archive = Segments::new(LogName::Archive, files.clone(), BUDGET);
+    // Each record fills a file. It has no Raft index by which the archive could recognize it.
+    let mut log = Segments::new(LogName::Changes, files.clone(), 64);
+    append(&mut log, [Record::default(), Record::default()].into());
+
+    for refuses_removal in [true, true, false] {
+        files.refuses_removal.store(refuses_removal, Ordering::Relaxed);
+        let result = retention::archive(&log, &mut archive, &mut Deleted::default());
+        assert_eq!(result.is_err(), refuses_removal);
+    }
+    assert_eq!(read_all(&archive, Query::default()).len(), 1);
 }
 
 #[test]
