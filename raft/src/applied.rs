@@ -16,6 +16,9 @@ use crate::{
 };
 
 /// An immutable version of the replicated state. The state is cheap to clone.
+///
+/// Drop it before a long wait. An old version keeps every record and map node that has been replaced since, which under
+/// load soon amounts to another copy of each changing table.
 #[derive(Debug)]
 pub struct AppliedState {
     /// Index of the last applied log entry.
@@ -101,8 +104,8 @@ impl StatePublisher {
         loop {
             // Register before checking the state, so that a change in between is not missed.
             let watch = self.watchers.register(key)?;
-            let current = self.current();
-            if current.state.modified(&key) > after || timeout_at(deadline, watch.woken()).await.is_err() {
+            let modified = self.current().state.modified(&key);
+            if modified > after || timeout_at(deadline, watch.woken()).await.is_err() {
                 return Ok(self.current());
             }
         }
@@ -111,5 +114,27 @@ impl StatePublisher {
     /// Returns the number of readers that are waiting for a key to change.
     pub(crate) fn watchers(&self) -> usize {
         self.watchers.count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{pin::pin, time::Duration};
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_reader_keeps_no_old_version_alive() {
+        let publisher = StatePublisher::new(1, 1, State::default());
+        let first = Arc::downgrade(&publisher.current());
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut waiting = pin!(publisher.wait_key(WatchKey::Members, Revision(1), deadline));
+        assert!(waiting.as_mut().now_or_never().is_none());
+
+        publisher.publish(2, 1, State::default(), Some(&[WatchKey::Tokens].into()));
+        assert_eq!(publisher.watchers(), 1);
+        assert_eq!(first.strong_count(), 0);
     }
 }

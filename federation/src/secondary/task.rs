@@ -57,9 +57,11 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn PrimaryPort>, status: watch
         let mut wake_at = driver.perform(&state, output);
         publish(&status, &machine);
 
+        let revisions: Vec<_> = WATCHED.iter().map(|key| (*key, state.modified(key))).collect();
+        drop(state);
+
         loop {
             let deadline = wake_at.unwrap_or_else(|| Instant::now() + RECHECK_INTERVAL);
-            let revisions = WATCHED.iter().map(|key| (*key, state.modified(key))).collect();
             tokio::select! {
                 Some(input) = received.recv() => {
                     let Some(input) = driver.filter_stale(input) else { continue };
@@ -69,7 +71,7 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn PrimaryPort>, status: watch
                     wake_at = driver.perform(&state, output);
                     publish(&status, &machine);
                 }
-                () = log.changed(revisions, deadline) => break,
+                () = log.changed(revisions.clone(), deadline) => break,
                 // Reap finished tasks.
                 Some(_) = driver.work.join_next() => {}
             }

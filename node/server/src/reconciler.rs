@@ -174,7 +174,9 @@ async fn run_while_eligible(task: &dyn Task, replica: &Replica, errors: &TaskErr
                 errors.set(task.name(), task.persistent_errors());
                 backoff.reset();
                 if let Step::Idle(delay) = step {
-                    wait_for_change(task, replica, &before, delay).await;
+                    let changed = wait_for_change(task, replica, &before, delay);
+                    drop(before);
+                    changed.await;
                 }
             }
             Err(error) => {
@@ -186,10 +188,12 @@ async fn run_while_eligible(task: &dyn Task, replica: &Replica, errors: &TaskErr
 
                 let failed_at = Instant::now();
                 let delay = backoff.next_delay();
-                wait_for_change(task, replica, &before, delay).await;
+                let changed = wait_for_change(task, replica, &before, delay);
+                let error_revision = task.error_watch_key().map(|key| (key, before.state.modified(&key)));
+                drop(before);
+                changed.await;
 
-                let has_changed = |key| replica.state().state.modified(&key) != before.state.modified(&key);
-                if task.error_watch_key().is_some_and(has_changed) {
+                if error_revision.is_some_and(|(key, revision)| replica.state().state.modified(&key) != revision) {
                     errors.set(task.name(), None);
                 }
                 tokio::time::sleep_until(failed_at + delay.min(RETRY_AFTER_CHANGE_MIN)).await;
@@ -214,7 +218,14 @@ async fn observe(task: &dyn Task, replica: &Replica) -> Result<Arc<AppliedState>
 }
 
 /// Waits until the state that the task watches differs from `before`, or until `delay` has elapsed.
-pub(super) async fn wait_for_change(task: &dyn Task, replica: &Replica, before: &AppliedState, delay: Duration) {
+///
+/// The future does not borrow `before`, so the caller can free that version of the state while it waits.
+pub(super) fn wait_for_change<'a>(
+    task: &dyn Task,
+    replica: &'a Replica,
+    before: &AppliedState,
+    delay: Duration,
+) -> BoxFuture<'a, ()> {
     let deadline = Instant::now() + delay;
     let changes = task.watches().iter().map(|key| {
         let after = before.state.modified(key);
@@ -234,7 +245,7 @@ pub(super) async fn wait_for_change(task: &dyn Task, replica: &Replica, before: 
         waits.push(async move { drop(status.wait_for(|status| !status.is_ready_leader()).await) }.boxed());
     }
 
-    select_all(waits).await;
+    select_all(waits).map(drop).boxed()
 }
 
 /// Proposes a planned command. A rejection is returned as an error, so it appears in `carrack status` and the next step

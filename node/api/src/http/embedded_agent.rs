@@ -39,8 +39,8 @@ pub(crate) async fn leaf(request: RequestContext) -> Reply<AgentLeaf> {
     let service = request.service()?;
     let deadline = Instant::now() + request.wait();
     loop {
-        let view = request.local_view()?;
-        let token = view.token()?;
+        let caller = request.local_view()?.caller;
+        let token = caller.token()?;
         let served = request.api_state.leaves.leaf(token.accessor, service).await.map_err(map_issue_error)?;
         let leaf = LeafResponse::new(service, &served.leaf);
         if leaf.has_changed(&request.parameters) || Instant::now() >= deadline {
@@ -53,7 +53,7 @@ pub(crate) async fn leaf(request: RequestContext) -> Reply<AgentLeaf> {
         let index = served.leaf.index;
         tokio::select! {
             () = request.api_state.leaves.wait_newer(accessor, service, index, deadline) => {}
-            changed = request.token_changed(&view, deadline) => changed?,
+            changed = request.token_changed(&caller, deadline) => changed?,
         }
     }
 }

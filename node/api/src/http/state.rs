@@ -12,6 +12,7 @@ use carrack_server::{
     context::ServerContext,
     issuance::{held_leaves::report_held_leaves, local_leaf_source::LocalLeafSource},
 };
+use futures::future::select_all;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},
@@ -110,16 +111,12 @@ impl ApiState {
             let state = replica.state().state.clone();
             let deadline = Instant::now() + RECHECK_INTERVAL;
 
-            let wait = |key: WatchKey| replica.wait_for(key, state.modified(&key), deadline);
-            let roots = wait(WatchKey::Roots(Ca::Mesh));
-            let issuers = wait(WatchKey::RevokedIssuers);
-            let changed = tokio::select! {
-                changed = roots => changed,
-                changed = issuers => changed,
-                changed = wait(WatchKey::Revocations) => changed,
-                changed = wait(WatchKey::ServiceNames) => changed,
-            };
+            let keys =
+                [WatchKey::Roots(Ca::Mesh), WatchKey::RevokedIssuers, WatchKey::Revocations, WatchKey::ServiceNames];
+            let waits = keys.map(|key| Box::pin(replica.wait_for(key, state.modified(&key), deadline)));
+            drop(state);
 
+            let (changed, ..) = select_all(waits).await;
             if changed.is_err() {
                 // The watcher limit is reached, so fall back to polling.
                 sleep_until(deadline).await;

@@ -13,6 +13,7 @@ use carrack_authority::{
     State,
     id::{NodeId, StoreId},
     member::MEMBERS_MAX,
+    state::ClusterState,
     time::Timestamp,
 };
 use carrack_base::{log, tls::peer::PeerRefusal};
@@ -38,7 +39,7 @@ pub(crate) struct PeerAddresses {
 pub struct Peers {
     own: NodeId,
     cluster: Uuid,
-    state: ArcSwap<State>,
+    state: ArcSwap<ClusterState>,
     learned: Mutex<BTreeMap<NodeId, LearnedAddresses>>,
     /// The servers that present an expired certificate although it has been replaced, each with its expiry.
     outdated: Mutex<BTreeMap<NodeId, Timestamp>>,
@@ -61,7 +62,7 @@ impl Peers {
         Self {
             own,
             cluster,
-            state: ArcSwap::from_pointee(State::default()),
+            state: ArcSwap::from_pointee(ClusterState::default()),
             learned: Mutex::default(),
             outdated: Mutex::default(),
             removal: OnceLock::new(),
@@ -100,7 +101,7 @@ impl Peers {
 
     /// Updates the membership from the applied state.
     pub fn update(&self, state: &State) {
-        self.state.store(Arc::new(state.clone()));
+        self.state.store(Arc::new(state.cluster().clone()));
     }
 
     /// Records a learned address of a server. A server's own report replaces all earlier ones. The address is only a
@@ -142,7 +143,7 @@ impl Peers {
 
     fn recorded(&self, node: NodeId) -> Option<PeerAddresses> {
         let state = self.state.load();
-        let addresses = &state.cluster().member(node)?.addresses;
+        let addresses = &state.member(node)?.addresses;
         Some(PeerAddresses { raft: addresses.raft.clone(), grpc: addresses.grpc.clone() })
     }
 }
@@ -157,12 +158,12 @@ impl PeerDirectory for Peers {
         }
 
         let state = self.state.load();
-        if let Some(removed) = state.cluster().removed_member(node) {
+        if let Some(removed) = state.removed_member(node) {
             let reason =
                 format!("the server was removed at {}, and its node ID is never used again", removed.removed_at);
             return Err(PeerRejection::NotMember { node, reason });
         }
-        match state.cluster().member(node) {
+        match state.member(node) {
             Some(member) if member.store != store => {
                 Err(PeerRejection::OtherStore { node, found: store, expected: member.store })
             }
@@ -171,7 +172,7 @@ impl PeerDirectory for Peers {
     }
 
     fn address(&self, node: NodeId) -> Option<String> {
-        self.state.load().cluster().member(node).map(|member| member.addresses.raft.clone())
+        self.state.load().member(node).map(|member| member.addresses.raft.clone())
     }
 }
 

@@ -28,9 +28,10 @@ pub(crate) async fn read(request: RequestContext) -> Reply<IssuanceLogPage> {
             return Ok(request.json(&page)?.with_index(changed.0).with_freshness(view.freshness));
         }
 
+        drop(view.applied);
         tokio::select! {
             changed = request.wait_for(WatchKey::Issuances, changed, deadline) => changed?,
-            changed = request.token_changed(&view, deadline) => changed?,
+            changed = request.token_changed(&view.caller, deadline) => changed?,
         }
     }
 }

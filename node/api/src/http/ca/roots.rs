@@ -51,6 +51,8 @@ pub(crate) async fn read_as_agent(request: RequestContext) -> Reply<RootsRespons
         if let Some(response) = bundle.respond(&request.parameters, Instant::now() >= deadline)? {
             return Ok(response);
         }
+
+        drop(view);
         request.wait_for(ROOTS_WATCH_KEY, index, deadline).await?;
     }
 }

@@ -382,7 +382,8 @@ impl RequestContext {
                 return Ok((view, index));
             }
 
-            let Some(applied) = self.sleep_until_change(&view, keys, deadline).await? else { continue };
+            drop(view.applied);
+            let Some(applied) = self.sleep_until_change(&view.caller, keys, deadline).await? else { continue };
 
             // Applied entries are already committed, so skip a second linearizable read. Otherwise every woken query
             // would contact the leader at once.
@@ -404,7 +405,7 @@ impl RequestContext {
     /// first.
     async fn sleep_until_change(
         &self,
-        view: &StateView,
+        caller: &Caller,
         keys: &[WatchKey],
         deadline: Instant,
     ) -> Result<Option<Arc<AppliedState>>, HttpError> {
@@ -413,14 +414,14 @@ impl RequestContext {
         let waits = keys.iter().map(|key| Box::pin(self.api_state.context.replica.wait_for(*key, after, deadline)));
         tokio::select! {
             (changed, ..) = select_all(waits) => changed.map(Some).map_err(map_watch_error),
-            changed = self.token_changed(view, deadline) => changed.map(|()| None),
+            changed = self.token_changed(caller, deadline) => changed.map(|()| None),
         }
     }
 
     /// Waits until the caller's token is changed or deleted, or until the deadline. Never completes for an anonymous
     /// caller.
-    pub async fn token_changed(&self, view: &StateView, deadline: Instant) -> Result<(), HttpError> {
-        let Caller::Token(token) = &view.caller else { return std::future::pending().await };
+    pub async fn token_changed(&self, caller: &Caller, deadline: Instant) -> Result<(), HttpError> {
+        let Caller::Token(token) = caller else { return std::future::pending().await };
         self.wait_for(WatchKey::Token(token.accessor), token.modified, deadline).await
     }
 
