@@ -81,7 +81,10 @@ fn entry_to_wire(entry: &Entry) -> wire::Entry {
 fn entry_from_wire(entry: wire::Entry) -> Option<Entry> {
     let payload = match entry.payload? {
         entry::Payload::Blank(_) => openraft::EntryPayload::Blank,
-        entry::Payload::Commands(commands) => openraft::EntryPayload::Normal(Commands(commands)),
+        // Without the copy, the entry would keep the whole receive buffer alive until the log is purged.
+        entry::Payload::Commands(commands) => {
+            openraft::EntryPayload::Normal(Commands(Bytes::copy_from_slice(&commands)))
+        }
         entry::Payload::Membership(membership) => openraft::EntryPayload::Membership(membership_from_wire(membership)?),
     };
     Some(Entry { log_id: id_from_wire(entry.id?), payload })

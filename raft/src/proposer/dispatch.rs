@@ -274,7 +274,9 @@ pub(super) fn encode_entry(
         }
         None => stored::encode(Kind::Commands, Schema::for_level(level), &entry),
     };
-    bytes.map(Bytes::from)
+
+    // The entry stays in memory until the log is purged, so it must not keep the vector's spare capacity.
+    Ok(Bytes::copy_from_slice(&bytes?))
 }
 
 /// Returns the origin of each proposal, or `None` if no proposal has one.

@@ -153,3 +153,13 @@ fn message_with_a_missing_field_is_rejected() {
     assert_eq!(refused(Form::Append(wire::AppendRequest::default())), tonic::Code::InvalidArgument);
     assert_eq!(refused(Form::Vote(wire::VoteRequest::default())), tonic::Code::InvalidArgument);
 }
+
+#[test]
+fn received_entry_does_not_keep_the_receive_buffer_alive() {
+    let buffer = Bytes::from(vec![7; 8192]);
+    let payload = Some(entry::Payload::Commands(buffer.slice(..100)));
+
+    let received = entry_from_wire(wire::Entry { id: Some(id_to_wire(&id(1))), payload }).unwrap();
+    assert_eq!(crate::type_config::entry_bytes(&received), 100);
+    assert!(buffer.is_unique());
+}
