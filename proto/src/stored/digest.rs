@@ -48,7 +48,7 @@ pub(crate) struct UnorderedDigest([u64; 4]);
 
 impl UnorderedDigest {
     pub(crate) fn add(&mut self, value: &[u8]) {
-        for (part, hash) in self.0.iter_mut().zip(Sha256::digest(value).chunks_exact(8)) {
+        for (part, hash) in self.0.iter_mut().zip(Digest::sha256(value).0.chunks_exact(8)) {
             *part = part.wrapping_add(u64::from_le_bytes(hash.try_into().expect("each chunk is eight bytes long")));
         }
     }

@@ -12,7 +12,6 @@ use carrack_authority::{
 use carrack_base::terminal_text::escape_json;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// The text between the hashed part of a line and the hash.
@@ -227,7 +226,7 @@ impl Record {
     pub(super) fn seal(&self) -> Result<(String, Digest), serde_json::Error> {
         let mut line = escape_json(&serde_json::to_string(self)?);
         line.pop();
-        let hash = Digest(Sha256::digest(&line).into());
+        let hash = Digest::sha256(line.as_bytes());
         Ok((format!("{line}{HASH_KEY}{hash}\"}}"), hash))
     }
 
@@ -239,7 +238,7 @@ impl Record {
     /// Parses a line, and returns it with its hash if that hash is correct.
     pub fn parse_verified(line: &str) -> Option<(Self, Digest)> {
         let (hashed, stated) = line.strip_suffix("\"}")?.rsplit_once(HASH_KEY)?;
-        let hash = Digest(Sha256::digest(hashed).into());
+        let hash = Digest::sha256(hashed.as_bytes());
         Some((Self::parse(line).filter(|_| hash.to_string() == stated)?, hash))
     }
 
