@@ -372,17 +372,16 @@ fn check(
     is_allowed: impl Fn(char) -> bool,
     allowed: &str,
 ) -> Result<(), SpiffeError> {
-    let what = what.to_owned();
     if text.is_empty() {
-        return Err(SpiffeError::Empty { what });
+        return Err(SpiffeError::Empty { what: what.into() });
     }
     if text.len() > bytes_max {
-        return Err(SpiffeError::TooLong { what, bytes: text.len(), bytes_max });
+        return Err(SpiffeError::TooLong { what: what.into(), bytes: text.len(), bytes_max });
     }
 
     match text.chars().find(|character| !is_allowed(*character)) {
         Some(character) => Err(SpiffeError::BadCharacter {
-            what,
+            what: what.into(),
             text: Redacted::new(text).to_string(),
             character,
             allowed: allowed.into(),
