@@ -2,11 +2,16 @@
 
 mod chain;
 mod index;
+mod keys;
 mod log;
 mod pages;
+mod positions;
 mod record;
+#[cfg(test)]
+mod tests;
 
 pub use chain::{EMPTY_HEAD, link};
+pub(crate) use log::InternedKeys;
 pub use log::{BadIssuance, IssuanceLog, IssuerCounts};
 pub use record::{
     BACKDATING, DEADLINE_MAX, Grant, Holder, HolderId, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance,

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use sha2::{Digest as _, Sha256};
-
 use super::record::{Grant, Holder, HolderId, Issuance};
 use crate::{id::Digest, spiffe::Identity, time::Timestamp, x509::leaf_name::LeafName};
 
 /// The chain head before the first record.
 pub const EMPTY_HEAD: Digest = Digest([0; 32]);
+/// A buffer of this size holds the encoding of most records.
+const TYPICAL_LINK_BYTES: usize = 512;
 
 /// Computes the chain head after one more record. It covers the DNS names in `names`. A common name is covered
 /// only through the certificate's digest, so that older releases can verify the chain.
@@ -24,100 +24,72 @@ pub fn link(
     issuance: &Issuance,
     names: &BTreeSet<LeafName>,
 ) -> Digest {
-    ChainLink { sequence, index, recorded_at, issuance, name: &issuance.identity.to_string(), names }.next_head(head)
-}
+    let mut encoded = Vec::with_capacity(TYPICAL_LINK_BYTES);
+    let names = Vec::from_iter(names.iter().filter_map(LeafName::as_dns));
 
-/// The data that one link of the hash chain covers, in addition to the previous head.
-pub(super) struct ChainLink<'a> {
-    pub(super) sequence: u64,
-    pub(super) index: u64,
-    pub(super) recorded_at: Timestamp,
-    pub(super) issuance: &'a Issuance,
-    /// The leaf's identity as text.
-    pub(super) name: &'a str,
-    pub(super) names: &'a BTreeSet<LeafName>,
-}
-
-impl ChainLink<'_> {
-    /// Computes the chain head that results from appending this record to `head`.
-    pub(super) fn next_head(&self, head: &Digest) -> Digest {
-        let issuance = self.issuance;
-        let mut hash = Sha256::new();
-        let names = Vec::from_iter(self.names.iter().filter_map(LeafName::as_dns));
-
-        hash.update(if names.is_empty() { b"carrack issuance v1\0" } else { b"carrack issuance v2\0" });
-        hash.update(head.0);
-        for number in [self.sequence, self.index, self.recorded_at.0] {
-            hash.update(number.to_be_bytes());
-        }
-
-        hash.update(issuance.serial.0);
-        let kind = match *issuance.identity {
-            Identity::Spiffe(_) => 1,
-            Identity::LinkerdDns(_) => 2,
-        };
-        tagged(&mut hash, kind, self.name.as_bytes());
-        grant(&mut hash, &issuance.grant);
-        hash.update(issuance.public_key.0);
-        hash.update(issuance.certificate.0);
-        hash.update(issuance.not_before.0.to_be_bytes());
-        hash.update(issuance.not_after.0.to_be_bytes());
-        hash.update(issuance.issuer.0);
-        holder(&mut hash, &issuance.holder);
-        hash.update(issuance.deadline.0.to_be_bytes());
-
-        if !names.is_empty() {
-            hash.update(length(names.len()));
-            names.iter().for_each(|name| bytes(&mut hash, name.as_bytes()));
-        }
-
-        Digest(hash.finalize().into())
+    encoded.extend(if names.is_empty() { b"carrack issuance v1\0" } else { b"carrack issuance v2\0" });
+    encoded.extend(head.0);
+    for number in [sequence, index, recorded_at.0] {
+        encoded.extend(number.to_be_bytes());
     }
+
+    encoded.extend(issuance.serial.0);
+    let kind = match *issuance.identity {
+        Identity::Spiffe(_) => 1,
+        Identity::LinkerdDns(_) => 2,
+    };
+    tagged(&mut encoded, kind, issuance.identity.to_string().as_bytes());
+    grant(&mut encoded, &issuance.grant);
+    encoded.extend(issuance.public_key.0);
+    encoded.extend(issuance.certificate.0);
+    encoded.extend(issuance.not_before.0.to_be_bytes());
+    encoded.extend(issuance.not_after.0.to_be_bytes());
+    encoded.extend(issuance.issuer.0);
+    holder(&mut encoded, &issuance.holder);
+    encoded.extend(issuance.deadline.0.to_be_bytes());
+
+    if !names.is_empty() {
+        encoded.extend(length(names.len()));
+        names.iter().for_each(|name| bytes(&mut encoded, name.as_bytes()));
+    }
+
+    Digest::sha256(&encoded)
 }
 
-/// Returns a 64-bit lookup hash of a leaf's holder (the agent, client or server that has it) and its identity.
-/// Collisions are possible.
-pub(super) fn fingerprint(leaf_holder: &Holder, name: &str) -> u64 {
-    let mut hash = Sha256::new();
-    holder(&mut hash, leaf_holder);
-    hash.update(name);
-    hash.finalize().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
-}
-
-fn holder(hash: &mut Sha256, holder: &Holder) {
+fn holder(encoded: &mut Vec<u8>, holder: &Holder) {
     match &holder.id {
-        HolderId::Agent(node) => tagged(hash, 1, node.as_str().as_bytes()),
-        HolderId::Login(accessor) => tagged(hash, 2, accessor.0.as_bytes()),
-        HolderId::Server(node) => tagged(hash, 3, &node.0.to_be_bytes()),
-        HolderId::Pod(pod) => tagged(hash, 4, pod.as_bytes()),
+        HolderId::Agent(node) => tagged(encoded, 1, node.as_str().as_bytes()),
+        HolderId::Login(accessor) => tagged(encoded, 2, accessor.0.as_bytes()),
+        HolderId::Server(node) => tagged(encoded, 3, &node.0.to_be_bytes()),
+        HolderId::Pod(pod) => tagged(encoded, 4, pod.as_bytes()),
     }
-    bytes(hash, holder.slot.as_bytes());
+    bytes(encoded, holder.slot.as_bytes());
 }
 
-fn grant(hash: &mut Sha256, grant: &Grant) {
+fn grant(encoded: &mut Vec<u8>, grant: &Grant) {
     match grant {
-        Grant::Token(accessor) => tagged(hash, 1, accessor.0.as_bytes()),
+        Grant::Token(accessor) => tagged(encoded, 1, accessor.0.as_bytes()),
         Grant::Review(review) => {
-            tagged(hash, 2, review.method.as_str().as_bytes());
-            hash.update(review.digest.0);
+            tagged(encoded, 2, review.method.as_str().as_bytes());
+            encoded.extend(review.digest.0);
         }
-        Grant::Agent(node) => tagged(hash, 3, node.as_str().as_bytes()),
-        Grant::Server(node) => tagged(hash, 4, &node.0.to_be_bytes()),
+        Grant::Agent(node) => tagged(encoded, 3, node.as_str().as_bytes()),
+        Grant::Server(node) => tagged(encoded, 4, &node.0.to_be_bytes()),
         Grant::ServiceAccount(account) => {
-            tagged(hash, 5, account.method.as_str().as_bytes());
-            bytes(hash, account.name.as_bytes());
+            tagged(encoded, 5, account.method.as_str().as_bytes());
+            bytes(encoded, account.name.as_bytes());
         }
     }
 }
 
-fn tagged(hash: &mut Sha256, tag: u8, value: &[u8]) {
-    hash.update([tag]);
-    bytes(hash, value);
+fn tagged(encoded: &mut Vec<u8>, tag: u8, value: &[u8]) {
+    encoded.push(tag);
+    bytes(encoded, value);
 }
 
-fn bytes(hash: &mut Sha256, value: &[u8]) {
-    hash.update(length(value.len()));
-    hash.update(value);
+fn bytes(encoded: &mut Vec<u8>, value: &[u8]) {
+    encoded.extend(length(value.len()));
+    encoded.extend(value);
 }
 
 fn length(count: usize) -> [u8; 4] {
@@ -127,6 +99,8 @@ fn length(count: usize) -> [u8; 4] {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use sha2::{Digest as _, Sha256};
 
     use super::*;
     use crate::{

@@ -1,180 +1,151 @@
-//! Indexes for the issuance log, from a key to pages and from a fingerprint to sequence numbers. Both return only
-//! candidates, so the caller must compare the records.
-
-use std::{fmt::Debug, sync::Arc};
+//! An index from a key to the issuance records that have it. It stores only positions, and reads keys from the records.
+//!
+//! The first key with a fingerprint owns that fingerprint until its last record is removed. Other keys with the same
+//! fingerprint are stored in full, in an ordered set. A lookup therefore compares one record and takes logarithmic
+//! time, even if a client chooses keys that all collide.
 
 use imbl::{OrdMap, OrdSet};
 
-/// Maps a key to the pages that contain records with that key. Cloning is cheap.
-#[derive(Clone, Debug)]
-pub(super) struct PageIndex<K: Ord>(OrdMap<K, PageSet>);
+use super::{
+    keys::RecordKey,
+    pages::Pages,
+    positions::{Position, PositionSet},
+    record::IssuanceRecord,
+};
 
-/// A set of page numbers, optimized for the common case of one page.
+/// An index over the records in [`Pages`]. Cloning is cheap.
 #[derive(Clone, Debug)]
-enum PageSet {
-    One(u64),
-    Many(Arc<OrdSet<u64>>),
+pub(super) struct RecordIndex<K: RecordKey> {
+    /// All records with the same fingerprint in this set have the same key.
+    positions: PositionSet,
+    /// The keys and sequence numbers of the records whose fingerprint had another owner. A key's records here are older
+    /// than its records in `positions`.
+    collisions: OrdMap<u32, OrdSet<(K, u64)>>,
 }
 
-impl<K: Ord> Default for PageIndex<K> {
+/// Two records that have the same key.
+pub(super) struct RepeatedKey<K> {
+    pub(super) key: K,
+    pub(super) former: u64,
+    pub(super) sequence: u64,
+}
+
+impl<K: RecordKey> Default for RecordIndex<K> {
     fn default() -> Self {
-        Self(OrdMap::new())
+        Self { positions: PositionSet::default(), collisions: OrdMap::new() }
     }
 }
 
-impl<K: Ord + Clone + Debug> PageIndex<K> {
-    /// Records that an issuance log page contains `key`, and returns the stored key so that equal keys can share
-    /// memory. A new key is first passed to `prepare`, together with an arbitrary existing key.
-    pub(super) fn insert(&mut self, key: &K, page: u64, prepare: impl FnOnce(K, Option<&K>) -> K) -> K {
-        if let Some((key, pages)) = self.0.get_key_value_mut(key) {
-            pages.insert(page);
-            return key.clone();
+impl<K: RecordKey> RecordIndex<K> {
+    /// Indexes the selected records with one sort, which is several times faster than inserting each.
+    pub(super) fn from_records(records: &Pages, is_selected: fn(&IssuanceRecord) -> bool) -> Self {
+        let mut positions = Vec::with_capacity(records.count());
+        for record in records.after(0).filter(|record| is_selected(record)) {
+            let key = K::from_issuance(&record.issuance);
+            positions.extend(key.map(|key| Position { fingerprint: key.fingerprint(), sequence: record.sequence }));
         }
+        positions.sort_unstable();
 
-        let key = prepare(key.clone(), self.0.get_min().map(|(key, _)| key));
-        self.0.insert(key.clone(), PageSet::One(page));
-        key
-    }
-
-    pub(super) fn remove(&mut self, key: &K, page: u64) {
-        let is_empty = match self.0.get_mut(key) {
-            Some(PageSet::One(only)) => *only == page,
-            Some(PageSet::Many(pages)) => {
-                let pages = Arc::make_mut(pages);
-                pages.remove(&page);
-                pages.is_empty()
+        let mut index = Self::default();
+        let mut owned = Vec::with_capacity(positions.len());
+        for group in positions.chunk_by(|left, right| left.fingerprint == right.fingerprint) {
+            owned.push(group[0]);
+            if group.len() == 1 {
+                continue;
             }
-            None => false,
-        };
 
-        if is_empty {
-            self.0.remove(key);
-        }
-    }
-
-    /// Returns the pages for `key`, in ascending order.
-    pub(super) fn pages_of(&self, key: &K) -> impl DoubleEndedIterator<Item = u64> + use<'_, K> {
-        let (one, many) = match self.0.get(key) {
-            Some(PageSet::One(page)) => (Some(*page), None),
-            Some(PageSet::Many(pages)) => (None, Some(pages)),
-            None => (None, None),
-        };
-        one.into_iter().chain(many.into_iter().flat_map(|pages| pages.iter().copied()))
-    }
-}
-
-impl PageSet {
-    fn insert(&mut self, page: u64) {
-        match self {
-            Self::One(only) if *only == page => {}
-            Self::One(only) => *self = Self::Many(Arc::new(OrdSet::from_iter([*only, page]))),
-            Self::Many(pages) if pages.get_max() == Some(&page) => {}
-            Self::Many(pages) => drop(Arc::make_mut(pages).insert(page)),
-        }
-    }
-}
-
-/// Maps a 64-bit fingerprint of a lookup key to sequence numbers. Cloning is cheap.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Fingerprints {
-    newest: OrdMap<u64, u64>,
-    /// The older entries for fingerprints that collide. It is empty unless someone has deliberately searched for
-    /// collisions.
-    older: OrdSet<(u64, u64)>,
-}
-
-impl Fingerprints {
-    /// Indexes an issuance record's sequence number under `fingerprint`, and removes that of the record it replaces.
-    pub(super) fn insert(&mut self, fingerprint: u64, sequence: u64, replaced: Option<u64>) {
-        let former = self.newest.insert(fingerprint, sequence);
-        if let Some(former) = former.filter(|former| Some(*former) != replaced) {
-            self.older.insert((fingerprint, former));
-        }
-        if let Some(replaced) = replaced.filter(|replaced| Some(*replaced) != former) {
-            self.older.remove(&(fingerprint, replaced));
-        }
-    }
-
-    pub(super) fn remove(&mut self, fingerprint: u64, sequence: u64) {
-        if self.older.remove(&(fingerprint, sequence)).is_none() && self.newest.get(&fingerprint) == Some(&sequence) {
-            self.newest.remove(&fingerprint);
-        }
-    }
-
-    /// Returns the sequence numbers that have this fingerprint.
-    pub(super) fn find(&self, fingerprint: u64) -> impl Iterator<Item = u64> + use<'_> {
-        let older = (!self.older.is_empty()).then(|| self.older.range((fingerprint, 0)..=(fingerprint, u64::MAX)));
-        let older = older.into_iter().flatten().map(|(_, sequence)| *sequence);
-        self.newest.get(&fingerprint).copied().into_iter().chain(older)
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.newest.len() + self.older.len()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
-    use proptest::prelude::*;
-
-    use super::*;
-
-    proptest! {
-        #[test]
-        fn fingerprints_find_all_that_were_added_and_not_removed(
-            steps in prop::collection::vec((0_u64..3, any::<bool>(), any::<prop::sample::Index>()), 0..60),
-        ) {
-            let mut fingerprints = Fingerprints::default();
-            let mut model = BTreeMap::<u64, BTreeSet<u64>>::new();
-
-            for (sequence, (fingerprint, adds, choice)) in (1..).zip(steps) {
-                let existing: Vec<u64> = model.entry(fingerprint).or_default().iter().copied().collect();
-                let chosen = (!existing.is_empty()).then(|| *choice.get(&existing));
-
-                let sequences = model.entry(fingerprint).or_default();
-                match chosen {
-                    Some(chosen) if !adds => {
-                        fingerprints.remove(fingerprint, chosen);
-                        sequences.remove(&chosen);
-                    }
-                    replaced => {
-                        let replaced = replaced.filter(|replaced| replaced % 2 == 0);
-                        fingerprints.insert(fingerprint, sequence, replaced);
-                        replaced.map(|replaced| sequences.remove(&replaced));
-                        sequences.insert(sequence);
-                    }
-                }
-
-                for (fingerprint, sequences) in &model {
-                    prop_assert_eq!(&fingerprints.find(*fingerprint).collect::<BTreeSet<_>>(), sequences);
-                }
-                prop_assert_eq!(fingerprints.count(), model.values().map(BTreeSet::len).sum::<usize>());
+            let owner = key_at::<K>(records, group[0].sequence);
+            for position in &group[1..] {
+                let key = key_at::<K>(records, position.sequence);
+                if key == owner { owned.push(*position) } else { index.insert_collision(key, *position) }
             }
         }
 
-        #[test]
-        fn page_index_returns_each_page_once_in_order(
-            steps in prop::collection::vec((0_u8..3, 0_u64..6, any::<bool>()), 0..60),
-        ) {
-            let mut index = PageIndex::default();
-            let mut model = BTreeSet::new();
+        index.positions = PositionSet::from_sorted(&owned);
+        index
+    }
 
-            for (key, page, adds) in steps {
-                if adds {
-                    prop_assert_eq!(index.insert(&key, page, |key, _| key), key);
-                    model.insert((key, page));
-                } else {
-                    index.remove(&key, page);
-                    model.remove(&(key, page));
-                }
+    /// Indexes a record that is newer than all indexed records.
+    pub(super) fn insert(&mut self, records: &Pages, record: &IssuanceRecord) {
+        let Some(key) = K::from_issuance(&record.issuance) else { return };
+        let position = Position { fingerprint: key.fingerprint(), sequence: record.sequence };
 
-                for key in 0..3 {
-                    let pages = model.iter().filter(|(other, _)| *other == key).map(|(_, page)| *page);
-                    prop_assert_eq!(index.pages_of(&key).collect::<Vec<_>>(), pages.collect::<Vec<_>>());
-                }
-            }
+        let owner = self.positions.newest(position.fingerprint).map(|sequence| key_at::<K>(records, sequence));
+        if owner.is_none_or(|owner| owner == key) {
+            self.positions.insert(position);
+        } else {
+            self.insert_collision(key, position);
         }
     }
+
+    /// Does nothing if the record is not indexed.
+    pub(super) fn remove(&mut self, record: &IssuanceRecord) {
+        let Some(key) = K::from_issuance(&record.issuance) else { return };
+        let fingerprint = key.fingerprint();
+        if self.positions.remove(Position { fingerprint, sequence: record.sequence }) {
+            return;
+        }
+
+        let Some(colliding) = self.collisions.get_mut(&fingerprint) else { return };
+        colliding.remove(&(key, record.sequence));
+        if colliding.is_empty() {
+            self.collisions.remove(&fingerprint);
+        }
+    }
+
+    /// Returns the newest record with this key.
+    pub(super) fn newest<'a>(&self, records: &'a Pages, key: &K) -> Option<&'a IssuanceRecord> {
+        let fingerprint = key.fingerprint();
+        let newest_colliding = || records.find(self.colliding(key, fingerprint).next_back()?);
+        self.newest_if_owner(records, key, fingerprint).or_else(newest_colliding)
+    }
+
+    /// Returns the records with this key, in order.
+    pub(super) fn find<'a>(
+        &'a self,
+        records: &'a Pages,
+        key: &K,
+    ) -> impl DoubleEndedIterator<Item = &'a IssuanceRecord> + use<'a, K> {
+        let fingerprint = key.fingerprint();
+        let owned = self.newest_if_owner(records, key, fingerprint).map(|_| self.positions.sequences(fingerprint));
+
+        let sequences = self.colliding(key, fingerprint).chain(owned.into_iter().flatten());
+        sequences.filter_map(|sequence| records.find(sequence))
+    }
+
+    /// Returns the oldest record that repeats a key, in an index that [`Self::from_records`] has just built.
+    pub(super) fn first_repeated_key(&self, records: &Pages) -> Option<RepeatedKey<K>> {
+        let neighbors = self.positions.iter().zip(self.positions.iter().skip(1));
+        let owned = neighbors
+            .filter(|(former, next)| former.fingerprint == next.fingerprint)
+            .map(|(former, next)| (next.sequence, former.sequence));
+
+        let neighbors = self.collisions.values().flat_map(|keys| keys.iter().zip(keys.iter().skip(1)));
+        let colliding = neighbors
+            .filter(|((former_key, _), (key, _))| former_key == key)
+            .map(|((_, former), (_, sequence))| (*sequence, *former));
+
+        let (sequence, former) = owned.chain(colliding).min()?;
+        Some(RepeatedKey { key: key_at(records, sequence), former, sequence })
+    }
+
+    fn insert_collision(&mut self, key: K, position: Position) {
+        self.collisions.entry(position.fingerprint).or_default().insert((key, position.sequence));
+    }
+
+    fn newest_if_owner<'a>(&self, records: &'a Pages, key: &K, fingerprint: u32) -> Option<&'a IssuanceRecord> {
+        let newest = records.find(self.positions.newest(fingerprint)?);
+        newest.filter(|record| K::from_issuance(&record.issuance).as_ref() == Some(key))
+    }
+
+    fn colliding<'a>(&'a self, key: &K, fingerprint: u32) -> impl DoubleEndedIterator<Item = u64> + use<'a, K> {
+        let keys = self.collisions.get(&fingerprint);
+        let entries = keys.map(|keys| keys.range((key.clone(), 0)..=(key.clone(), u64::MAX)));
+        entries.into_iter().flatten().map(|(_, sequence)| *sequence)
+    }
+}
+
+fn key_at<K: RecordKey>(records: &Pages, sequence: u64) -> K {
+    let key = records.find(sequence).and_then(|record| K::from_issuance(&record.issuance));
+    key.expect("an indexed record exists and has a key")
 }

@@ -2,22 +2,27 @@
 //! identity, grant, issuer and holder.
 
 mod release;
+mod restore;
+mod sharing;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
+pub use restore::BadIssuance;
+pub(crate) use restore::InternedKeys;
 
 use super::{
-    chain::{ChainLink, EMPTY_HEAD, fingerprint},
-    index::{Fingerprints, PageIndex},
+    chain::{EMPTY_HEAD, link},
+    index::RecordIndex,
+    keys::{AgentKey, RenewalKey},
     pages::{Pages, page_of},
-    record::{Grant, Holder, HolderId, Issuance, IssuanceRecord, RELEASED, ServedPod},
+    record::{Grant, Holder, Issuance, IssuanceRecord, RELEASED, ServedPod},
 };
 use crate::{
     acl::namespace::NamespaceCounts,
     id::{Digest, KeyId, Serial},
     mesh::MeshKind,
-    spiffe::{Identity, Name},
+    spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::leaf_name::LeafName,
 };
@@ -41,60 +46,32 @@ pub struct IssuerCounts {
     pub last_not_after: Timestamp,
 }
 
-/// An inconsistency in an issuance record restored from a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadIssuance {
-    /// The record's sequence number exceeds the length of the issuance log.
-    #[error("issuance record {sequence} is beyond the end of the issuance log, which has length {length}")]
-    PastEnd { sequence: u64, length: u64 },
-    /// The record's sequence number is not greater than that of the previous record.
-    #[error("issuance record {sequence} is out of order: it comes after record {former}")]
-    OutOfOrder {
-        sequence: u64,
-        /// The sequence number of the previous record.
-        former: u64,
-    },
-    /// Two records have the same serial number.
-    #[error("issuance records {former} and {sequence} have the same serial number {serial}")]
-    DuplicateSerial {
-        serial: Serial,
-        sequence: u64,
-        /// The sequence number of the earlier record.
-        former: u64,
-    },
-    /// The record's hash does not match its content and the previous hash.
-    #[error(
-        "issuance record {sequence} breaks the hash chain: the stored hash is {found}, but the computed hash is \
-         {computed}"
-    )]
-    BrokenChain { sequence: u64, found: Digest, computed: Digest },
-    /// The record is superseded by an impossible sequence number, or another current record has the same holder and
-    /// identity.
-    #[error("issuance records {sequence} and {other} are inconsistent about which one supersedes the other")]
-    BadSuccession { sequence: u64, other: u64 },
-}
-
 /// The issuance log. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug)]
 pub struct IssuanceLog {
     head: Digest,
     length: u64,
     records: Pages,
-    /// Sequence numbers of the records, indexed by the first 64 bits of the leaf's serial number.
-    by_serial: Fingerprints,
-    by_identity: PageIndex<Arc<Identity>>,
-    by_grant: PageIndex<Arc<Grant>>,
+    by_serial: RecordIndex<Serial>,
+    by_identity: RecordIndex<Arc<Identity>>,
+    by_grant: RecordIndex<Arc<Grant>>,
+    /// At most one record per holder, whose allocation later records share. It only saves memory, so a restore leaves
+    /// it empty.
+    first_of_holder: RecordIndex<Arc<Holder>>,
+    /// An identity whose trust domain and datacenter later identities share.
+    shared_names: Option<SpiffeId>,
     /// The number of unexpired records per grant (the credential that authorized the leaf).
     counts_of_grants: OrdMap<Arc<Grant>, u64>,
     counts_of_namespaces: NamespaceCounts,
-    by_issuer: PageIndex<KeyId>,
+    /// The pages that contain each issuer's records. Issuers are few, so one entry covers many records.
+    by_issuer: OrdMap<KeyId, OrdSet<u64>>,
     /// The pages of records in order of expiry, as pairs of a page's earliest expiry time and its page number.
     by_expiry: OrdSet<(Timestamp, u64)>,
-    /// The records that are not superseded, indexed by the fingerprint of their holder and identity.
-    current: Fingerprints,
+    /// The records that are neither superseded nor released.
+    current: RecordIndex<RenewalKey>,
     counts: OrdMap<KeyId, IssuerCounts>,
-    /// The sequence numbers of the current leaves that each agent holds.
-    by_agent: OrdSet<(Name, u64)>,
+    /// The current leaves that each agent holds.
+    by_agent: RecordIndex<AgentKey>,
     /// The sequence numbers of the records whose leaves are revoked.
     revoked: OrdSet<u64>,
     /// The sequence numbers of the records of Linkerd and Istio proxies.
@@ -119,16 +96,18 @@ impl IssuanceLog {
             head,
             length,
             records: Pages::default(),
-            by_serial: Fingerprints::default(),
-            by_identity: PageIndex::default(),
-            by_grant: PageIndex::default(),
+            by_serial: RecordIndex::default(),
+            by_identity: RecordIndex::default(),
+            by_grant: RecordIndex::default(),
+            first_of_holder: RecordIndex::default(),
+            shared_names: None,
             counts_of_grants: OrdMap::new(),
             counts_of_namespaces: NamespaceCounts::default(),
-            by_issuer: PageIndex::default(),
+            by_issuer: OrdMap::new(),
             by_expiry: OrdSet::new(),
-            current: Fingerprints::default(),
+            current: RecordIndex::default(),
             counts: OrdMap::new(),
-            by_agent: OrdSet::new(),
+            by_agent: RecordIndex::default(),
             revoked: OrdSet::new(),
             proxies: OrdSet::new(),
             names: OrdMap::new(),
@@ -147,11 +126,10 @@ impl IssuanceLog {
         names: &BTreeSet<LeafName>,
     ) -> u64 {
         let sequence = self.length + 1;
-        let name = issuance.identity.to_string();
-        let hash = ChainLink { sequence, index, recorded_at: now, issuance, name: &name, names }.next_head(&self.head);
+        let hash = link(&self.head, sequence, index, now, issuance, names);
 
-        let fingerprint = fingerprint(&issuance.holder, &name);
-        let former = self.current_sequence(fingerprint, &issuance.holder, &issuance.identity);
+        let renewal = RenewalKey(issuance.holder.clone(), issuance.identity.clone());
+        let former = self.current.newest(&self.records, &renewal).map(|record| record.sequence);
         if let Some(former) = former {
             self.supersede(former, sequence);
         }
@@ -159,10 +137,6 @@ impl IssuanceLog {
         self.head = hash;
         self.length = sequence;
 
-        let mut issuance = issuance.clone();
-        if let Some(holder) = self.shared_holder(former, &issuance.holder) {
-            issuance.holder = holder;
-        }
         if !names.is_empty() {
             // DNS names rarely change, so share the previous leaf's set if it is equal.
             let previous =
@@ -170,114 +144,45 @@ impl IssuanceLog {
             self.names.insert(sequence, previous.unwrap_or_else(|| Arc::new(names.clone())));
         }
 
-        let record = IssuanceRecord { issuance, sequence, recorded_at: now, index, hash, superseded_by: None };
-        self.insert(record, fingerprint, former);
+        let issuance = issuance.clone();
+        let mut record = IssuanceRecord { issuance, sequence, recorded_at: now, index, hash, superseded_by: None };
+        self.share_keys(&mut record, former);
+        self.index_keys(&record);
+        self.store(record);
         sequence
     }
 
-    /// Restores one record from a snapshot. Records must arrive in ascending order. `holders` interns the holders of
-    /// earlier records, so that equal holders share memory.
-    pub(crate) fn restore(
-        &mut self,
-        mut record: IssuanceRecord,
-        holders: &mut BTreeSet<Arc<Holder>>,
-    ) -> Result<(), BadIssuance> {
-        match holders.get(&record.issuance.holder) {
-            Some(holder) => record.issuance.holder = holder.clone(),
-            None => drop(holders.insert(record.issuance.holder.clone())),
-        }
-
-        let name = record.issuance.identity.to_string();
-        let fingerprint = fingerprint(&record.issuance.holder, &name);
-        self.check_position(&record)?;
-        self.check_hash(&record, &name)?;
-        self.check_succession(&record, fingerprint)?;
-
-        self.insert(record, fingerprint, None);
-        Ok(())
+    fn index_keys(&mut self, record: &IssuanceRecord) {
+        self.by_serial.insert(&self.records, record);
+        self.by_identity.insert(&self.records, record);
+        self.by_grant.insert(&self.records, record);
+        self.current.insert(&self.records, record);
+        self.by_agent.insert(&self.records, record);
     }
 
-    /// Restores a leaf's DNS names from a snapshot, before the leaf's record. Returns whether the leaf already had
-    /// names.
-    pub(crate) fn restore_names(&mut self, sequence: u64, names: BTreeSet<LeafName>) -> bool {
-        self.names.insert(sequence, Arc::new(names)).is_some()
-    }
+    fn unindex_keys(&mut self, record: &IssuanceRecord) {
+        self.by_serial.remove(record);
+        self.by_identity.remove(record);
+        self.by_grant.remove(record);
+        self.first_of_holder.remove(record);
 
-    /// Returns the sequence number of a leaf that has DNS names but no record, if there is one.
-    pub(crate) fn names_without_record(&self) -> Option<u64> {
-        self.names.keys().copied().find(|sequence| self.records.find(*sequence).is_none())
-    }
-
-    fn check_position(&self, record: &IssuanceRecord) -> Result<(), BadIssuance> {
-        let sequence = record.sequence;
-        let length = self.length;
-        if sequence > length {
-            return Err(BadIssuance::PastEnd { sequence, length });
-        }
-
-        let former = self.records.last().map_or(0, |last| last.sequence);
-        if sequence <= former {
-            return Err(BadIssuance::OutOfOrder { sequence, former });
-        }
-
-        match self.find(&record.issuance.serial) {
-            Some(found) => {
-                let serial = record.issuance.serial;
-                let former = found.sequence;
-                Err(BadIssuance::DuplicateSerial { serial, sequence, former })
-            }
-            None => Ok(()),
+        if record.superseded_by.is_none() {
+            self.current.remove(record);
+            self.by_agent.remove(record);
         }
     }
 
-    /// Verifies a record's hash if the previous hash is known, which is true of the first record and of any record that
-    /// directly follows its predecessor.
-    fn check_hash(&self, record: &IssuanceRecord, name: &str) -> Result<(), BadIssuance> {
-        let IssuanceRecord { issuance, sequence, recorded_at, index, hash: found, .. } = record;
-        let sequence = *sequence;
-        let found = *found;
-
-        let previous_hash = match self.records.last() {
-            _ if sequence == 1 => Some(EMPTY_HEAD),
-            Some(last) if last.sequence + 1 == sequence => Some(last.hash),
-            _ => None,
-        };
-        let no_names = BTreeSet::new();
-        let names = self.names_of(sequence).unwrap_or(&no_names);
-        let link = ChainLink { sequence, index: *index, recorded_at: *recorded_at, issuance, name, names };
-        let linked = previous_hash.map(|hash| link.next_head(&hash));
-
-        let head = (sequence == self.length).then_some(self.head);
-        match linked.into_iter().chain(head).find(|computed| *computed != found) {
-            Some(computed) => Err(BadIssuance::BrokenChain { sequence, found, computed }),
-            None => Ok(()),
-        }
-    }
-
-    fn check_succession(&self, record: &IssuanceRecord, fingerprint: u64) -> Result<(), BadIssuance> {
-        let sequence = record.sequence;
-        let conflicting = match record.superseded_by {
-            Some(RELEASED) => None,
-            Some(successor) => Some(successor).filter(|successor| *successor <= sequence || *successor > self.length),
-            None => self.current_sequence(fingerprint, &record.issuance.holder, &record.issuance.identity),
-        };
-        conflicting.map_or(Ok(()), |other| Err(BadIssuance::BadSuccession { sequence, other }))
-    }
-
-    /// Appends a new or restored record and adds it to the indexes.
-    fn insert(&mut self, mut record: IssuanceRecord, fingerprint: u64, former: Option<u64>) {
+    /// Stores a new or restored record, counts it, and indexes it by issuer, mesh and expiry.
+    fn store(&mut self, mut record: IssuanceRecord) {
         let sequence = record.sequence;
         let page = page_of(record.sequence);
         let is_current = record.superseded_by.is_none();
 
-        self.index_names(&mut record.issuance, page);
+        self.count_toward_quotas(&mut record.issuance);
         let issuance = &record.issuance;
-        self.by_serial.insert(prefix(&issuance.serial), sequence, None);
-        self.by_issuer.insert(&issuance.issuer, page, |issuer, _| issuer);
         self.proxies.extend(issuance.mesh().map(|mesh| (mesh, sequence)));
-        if is_current {
-            self.current.insert(fingerprint, sequence, former);
-            self.by_agent.extend(agent_key(issuance, sequence));
+        if self.by_issuer.get(&issuance.issuer).and_then(OrdSet::get_max) != Some(&page) {
+            self.by_issuer.entry(issuance.issuer).or_default().insert(page);
         }
 
         let counts = self.counts.entry(issuance.issuer).or_default();
@@ -296,12 +201,15 @@ impl IssuanceLog {
         }
     }
 
-    /// Indexes the record's identity and grant. Most records repeat these values, so they are interned.
-    fn index_names(&mut self, issuance: &mut Issuance, page: u64) {
-        issuance.identity = self.by_identity.insert(&issuance.identity, page, with_shared_names);
-        issuance.grant = self.by_grant.insert(&issuance.grant, page, |grant, _| grant);
+    /// Counts a leaf for its grant and its namespace. Most records repeat a grant, so the grant is also interned.
+    fn count_toward_quotas(&mut self, issuance: &mut Issuance) {
+        if let Some((grant, count)) = self.counts_of_grants.get_key_value_mut(&issuance.grant) {
+            issuance.grant = grant.clone();
+            *count += 1;
+        } else {
+            self.counts_of_grants.insert(issuance.grant.clone(), 1);
+        }
 
-        *self.counts_of_grants.entry(issuance.grant.clone()).or_default() += 1;
         if let Some(namespace) = issuance.namespace() {
             self.counts_of_namespaces.add(namespace, 1);
         }
@@ -338,28 +246,17 @@ impl IssuanceLog {
     }
 
     fn forget(&mut self, sequence: u64) {
-        let Some(IssuanceRecord { issuance, superseded_by, .. }) = self.records.remove(sequence) else { return };
+        let Some(record) = self.records.remove(sequence) else { return };
+        self.unindex_keys(&record);
 
+        let IssuanceRecord { issuance, superseded_by, .. } = record;
         self.names.remove(&sequence);
-        if let Some(key) = agent_key(&issuance, sequence) {
-            self.by_agent.remove(&key);
-        }
         self.forget_pod(sequence);
         if let Some(mesh) = issuance.mesh() {
             self.proxies.remove(&(mesh, sequence));
         }
         if let Some(namespace) = issuance.namespace() {
             self.counts_of_namespaces.add(namespace, -1);
-        }
-        self.by_serial.remove(prefix(&issuance.serial), sequence);
-
-        let page = page_of(sequence);
-        let remaining = self.records.page(page);
-        if remaining.iter().all(|other| other.issuance.identity != issuance.identity) {
-            self.by_identity.remove(&issuance.identity, page);
-        }
-        if remaining.iter().all(|other| other.issuance.grant != issuance.grant) {
-            self.by_grant.remove(&issuance.grant, page);
         }
 
         let grant_count = self.counts_of_grants.entry(issuance.grant.clone()).or_default();
@@ -368,11 +265,9 @@ impl IssuanceLog {
             self.counts_of_grants.remove(&issuance.grant);
         }
 
-        if remaining.iter().all(|other| other.issuance.issuer != issuance.issuer) {
-            self.by_issuer.remove(&issuance.issuer, page);
-        }
-        if superseded_by.is_none() {
-            self.current.remove(fingerprint(&issuance.holder, &issuance.identity.to_string()), sequence);
+        let page = page_of(sequence);
+        if self.records.page(page).iter().all(|other| other.issuance.issuer != issuance.issuer) {
+            self.by_issuer.entry(issuance.issuer).or_default().remove(&page);
         }
 
         let counts = self.counts.entry(issuance.issuer).or_default();
@@ -384,15 +279,15 @@ impl IssuanceLog {
         }
         if counts.unexpired == 0 {
             self.counts.remove(&issuance.issuer);
+            self.by_issuer.remove(&issuance.issuer);
         }
     }
 
     fn supersede(&mut self, former: u64, sequence: u64) {
         let Some(record) = self.records.find_mut(former) else { return };
         record.superseded_by = Some(sequence);
-        if let Some(key) = agent_key(&record.issuance, former) {
-            self.by_agent.remove(&key);
-        }
+        self.current.remove(record);
+        self.by_agent.remove(record);
 
         let counts = self.counts.entry(record.issuance.issuer).or_default();
         counts.current = counts.current.saturating_sub(1);
@@ -445,24 +340,9 @@ impl IssuanceLog {
         record.superseded_by.is_none() && !self.revoked.contains(&record.sequence)
     }
 
-    /// Finds an equal holder in a nearby record, so that the two can share memory. It checks the superseded record and
-    /// the latest records, because a holder requests all its leaves at once on startup.
-    fn shared_holder(&self, former: Option<u64>, holder: &Arc<Holder>) -> Option<Arc<Holder>> {
-        let last = self.records.page(page_of(self.length)).iter().rev();
-        let mut near = former.and_then(|former| self.records.find(former)).into_iter().chain(last);
-        near.find(|record| record.issuance.holder == *holder).map(|record| record.issuance.holder.clone())
-    }
-
-    fn current_sequence(&self, fingerprint: u64, holder: &Holder, identity: &Identity) -> Option<u64> {
-        self.current.find(fingerprint).find(|sequence| {
-            let record = self.records.find(*sequence);
-            record.is_some_and(|record| *record.issuance.holder == *holder && *record.issuance.identity == *identity)
-        })
-    }
-
     /// Returns the leaf that the holder's next leaf for this identity would supersede.
     pub fn current_of(&self, holder: &Holder, identity: &Identity) -> Option<&IssuanceRecord> {
-        self.records.find(self.current_sequence(fingerprint(holder, &identity.to_string()), holder, identity)?)
+        self.current.newest(&self.records, &RenewalKey(Arc::new(holder.clone()), Arc::new(identity.clone())))
     }
 
     /// Returns the head of the hash chain.
@@ -482,13 +362,13 @@ impl IssuanceLog {
 
     /// Returns the number of current leaves, which are unexpired and not superseded.
     pub fn current(&self) -> usize {
-        self.current.count()
+        let current: u64 = self.counts.values().map(|counts| counts.current).sum();
+        usize::try_from(current).expect("the records fit in memory")
     }
 
     /// Returns the record with this serial number.
     pub fn find(&self, serial: &Serial) -> Option<&IssuanceRecord> {
-        let mut found = self.by_serial.find(prefix(serial)).filter_map(|sequence| self.records.find(sequence));
-        found.find(|record| record.issuance.serial == *serial)
+        self.by_serial.newest(&self.records, serial)
     }
 
     pub(crate) fn find_by_sequence(&self, sequence: u64) -> Option<&IssuanceRecord> {
@@ -520,16 +400,12 @@ impl IssuanceLog {
         &'a self,
         identity: &Arc<Identity>,
     ) -> impl DoubleEndedIterator<Item = &'a IssuanceRecord> + use<'a> {
-        let identity = identity.clone();
-        let records = self.by_identity.pages_of(&identity).flat_map(|page| self.records.page(page));
-        records.filter(move |record| record.issuance.identity == identity)
+        self.by_identity.find(&self.records, identity)
     }
 
     /// Returns the unexpired records of the leaves that one credential (grant) authorized, in order.
     pub fn for_grant<'a>(&'a self, grant: &Grant) -> impl Iterator<Item = &'a IssuanceRecord> + use<'a> {
-        let grant = Arc::new(grant.clone());
-        let records = self.by_grant.pages_of(&grant).flat_map(|page| self.records.page(page));
-        records.filter(move |record| record.issuance.grant == grant)
+        self.by_grant.find(&self.records, &Arc::new(grant.clone()))
     }
 
     /// Returns the credentials (grants) that have authorized an unexpired leaf.
@@ -548,14 +424,14 @@ impl IssuanceLog {
 
     /// Returns the unexpired records signed by an issuer, in order.
     pub fn for_issuer(&self, issuer: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
-        let records = self.by_issuer.pages_of(&issuer).flat_map(|page| self.records.page(page));
+        let pages = self.by_issuer.get(&issuer).into_iter().flatten();
+        let records = pages.flat_map(|page| self.records.page(*page));
         records.filter(move |record| record.issuance.issuer == issuer)
     }
 
     /// Returns the leaves that an agent holds and that are neither superseded nor released, in order.
     pub fn current_of_agent<'a>(&'a self, agent: &Name) -> impl Iterator<Item = &'a IssuanceRecord> + use<'a> {
-        let entries = self.by_agent.range((agent.clone(), 0)..=(agent.clone(), u64::MAX));
-        entries.filter_map(|(_, sequence)| self.records.find(*sequence))
+        self.by_agent.find(&self.records, &AgentKey(agent.clone()))
     }
 
     /// Returns the expiry of an agent's last current leaf, or zero if it has none.
@@ -567,26 +443,4 @@ impl IssuanceLog {
     pub fn counts(&self, issuer: &KeyId) -> IssuerCounts {
         self.counts.get(issuer).copied().unwrap_or_default()
     }
-}
-
-fn agent_key(issuance: &Issuance, sequence: u64) -> Option<(Name, u64)> {
-    match &issuance.holder.id {
-        HolderId::Agent(agent) => Some((agent.clone(), sequence)),
-        _ => None,
-    }
-}
-
-/// Makes `identity` share the allocations of its trust domain and datacenter with `other`, if they are equal.
-fn with_shared_names(mut identity: Arc<Identity>, other: Option<&Arc<Identity>>) -> Arc<Identity> {
-    if let Some(Identity::Spiffe(other)) = other.map(|other| &**other)
-        && let Identity::Spiffe(id) = Arc::make_mut(&mut identity)
-    {
-        id.share_names(other);
-    }
-    identity
-}
-
-/// Returns the first 64 bits of a serial number. Serial numbers are random, so this prefix is almost always unique.
-fn prefix(serial: &Serial) -> u64 {
-    serial.0[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

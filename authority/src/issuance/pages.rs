@@ -1,5 +1,5 @@
-//! Stores issuance records in pages of consecutive sequence numbers. Indexes point to pages rather than records, so one
-//! index entry covers every matching record in a page, and the overhead per record is small.
+//! Stores issuance records in pages of consecutive sequence numbers. The issuer and expiry indexes point to pages
+//! rather than records, so one entry covers every matching record in a page.
 
 use std::sync::Arc;
 
@@ -123,6 +123,12 @@ impl Page {
     }
 
     fn position(&self, sequence: u64) -> Option<usize> {
+        // Most pages have no gaps, and each step of a search would be a cache miss.
+        let without_gaps = (sequence % PAGE_RECORDS) as usize;
+        if self.0.get(without_gaps).is_some_and(|record| record.sequence == sequence) {
+            return Some(without_gaps);
+        }
+
         self.0.binary_search_by_key(&sequence, |record| record.sequence).ok()
     }
 }

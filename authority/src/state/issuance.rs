@@ -16,7 +16,7 @@ mod issuers;
 pub(super) mod jwt_keys;
 pub(super) mod leaves;
 mod lifecycle;
-mod records;
+pub(super) mod records;
 mod remote_issuers;
 mod service_names;
 mod usage;

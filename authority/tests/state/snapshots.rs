@@ -202,6 +202,7 @@ fn a_changed_issuance_breaks_the_chain() {
     let broken = |error| matches!(error, BadIssuance::BrokenChain { .. });
     assert!(broken(error_after_issuance(1, |record| record.issuance.certificate = digest("x"))));
     assert!(broken(error_after_issuance(7, |record| record.issuance.holder = issuance(1, "x", START).holder)));
+    assert!(broken(error_after_issuance(2, |record| record.issuance.serial = issuance(0, "x", START).serial)));
     assert!(broken(error_after_issuance(7, |record| record.index += 1)));
     assert!(broken(error_after_issuance(7, |record| record.recorded_at = START.plus(HOUR))));
     assert!(broken(error_after_issuance(7, |record| record.hash = Digest([7; 32]))));
@@ -223,10 +224,6 @@ fn inconsistent_issuance_records_cause_specific_errors() {
         }
     });
     assert!(matches!(error, InvalidSnapshot::Issuance(_)), "{error}");
-
-    let serial = issuance(0, "x", START).serial;
-    let error = error_after_issuance(2, |record| record.issuance.serial = serial);
-    assert_eq!(error, BadIssuance::DuplicateSerial { serial, sequence: 2, former: 1 });
 
     for (by, sequence) in [(1, 1), (0, 5), (41, 5), (4, 5)] {
         let error = error_after_issuance(sequence, |record| record.superseded_by = Some(by));

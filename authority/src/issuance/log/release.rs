@@ -2,18 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{IssuanceLog, IssuanceRecord, RELEASED, ServedPod, fingerprint};
+use super::{IssuanceLog, IssuanceRecord, RELEASED, ServedPod};
 use crate::id::Serial;
 
 impl IssuanceLog {
     /// Ends the use of a leaf. Returns whether the leaf was current.
     pub(crate) fn release(&mut self, serial: &Serial) -> bool {
         let Some(record) = self.find(serial).filter(|record| record.superseded_by.is_none()) else { return false };
-        let sequence = record.sequence;
-        let fingerprint = fingerprint(&record.issuance.holder, &record.issuance.identity.to_string());
-
-        self.current.remove(fingerprint, sequence);
-        self.supersede(sequence, RELEASED);
+        self.supersede(record.sequence, RELEASED);
         true
     }
 

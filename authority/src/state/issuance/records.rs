@@ -1,10 +1,11 @@
 //! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use super::IssuanceState;
 use crate::{
-    issuance::{Holder, IssuanceLog},
+    id::Serial,
+    issuance::{InternedKeys, IssuanceLog, ServedPod},
     state::{
         InvalidSnapshot, StateHead, StateRecord,
         differences::{Differences, Subject},
@@ -16,6 +17,14 @@ use crate::{
     trust::JwtKey,
     x509::leaf_name::leaf_names,
 };
+
+/// The temporary data of an issuance log that is being restored. Revocations and pods wait here until it has indexes.
+#[derive(Default)]
+pub(in crate::state) struct PendingIssuances {
+    keys: InternedKeys,
+    pub(in crate::state) revoked: Vec<Serial>,
+    pods: Vec<(u64, Arc<ServedPod>)>,
+}
 
 impl IssuanceState {
     /// Omits the issuance records up to `sequence`.
@@ -41,35 +50,30 @@ impl IssuanceState {
     pub(in crate::state) fn load_record(
         &mut self,
         record: StateRecord,
-        holders: &mut BTreeSet<Arc<Holder>>,
+        pending: &mut PendingIssuances,
     ) -> Result<(), InvalidSnapshot> {
         match record {
             StateRecord::Issuer(issuer) => ensure_unique("an issuer", self.issuers.insert(issuer.id, issuer)),
             StateRecord::IssuerRequest(request) => {
                 ensure_unique("an issuer request", self.issuer_requests.insert(request.node, request))
             }
-            StateRecord::Issuance(record) => Ok(self.issuances.restore(record, holders)?),
+            StateRecord::Issuance(record) => Ok(self.issuances.restore(record, &mut pending.keys)?),
             StateRecord::RemoteIssuer(issuer) => {
                 ensure_unique("an issuer of another datacenter", self.remote_issuers.insert(issuer.id, issuer))
             }
             StateRecord::NamesOfIssuance(sequence, names) => {
-                self.load_record(StateRecord::LeafNames(sequence, leaf_names(&names)), holders)
+                self.load_record(StateRecord::LeafNames(sequence, leaf_names(&names)), pending)
             }
             StateRecord::LeafNames(sequence, names) => {
                 let former = self.issuances.restore_names(sequence, names);
                 ensure_unique("the DNS name list of an issuance record", former.then_some(()))
             }
             StateRecord::LeafPod(sequence, pod) => {
-                if self.issuances.assign_pod(sequence, &pod) {
-                    return Ok(());
-                }
-                Err(contradiction(
-                    format!("the pod of issuance record {sequence}"),
-                    "the record is not current, or already has a pod",
-                ))
+                pending.pods.push((sequence, pod));
+                Ok(())
             }
             StateRecord::ServiceNames(record) => {
-                self.load_record(StateRecord::AssignedNames(Arc::new((&*record).into())), holders)
+                self.load_record(StateRecord::AssignedNames(Arc::new((&*record).into())), pending)
             }
             StateRecord::AssignedNames(record) => {
                 let former = self.named_services.find_by_key(record.key()).cloned();
@@ -81,6 +85,27 @@ impl IssuanceState {
             }
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
+    }
+
+    /// Completes the issuance log after the last record of a snapshot.
+    pub(in crate::state) fn finish_loading(&mut self, pending: PendingIssuances) -> Result<(), InvalidSnapshot> {
+        // Free the interned keys first, so that the indexes can reuse their memory.
+        drop(pending.keys);
+        self.issuances.build_indexes()?;
+
+        for serial in &pending.revoked {
+            self.issuances.note_revoked(serial);
+        }
+
+        for (sequence, pod) in pending.pods {
+            if !self.issuances.assign_pod(sequence, &pod) {
+                return Err(contradiction(
+                    format!("the pod of issuance record {sequence}"),
+                    "the record is not current, or already has a pod",
+                ));
+            }
+        }
+        Ok(())
     }
 
     pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {

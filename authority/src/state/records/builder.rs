@@ -1,9 +1,7 @@
 //! Rebuilds a state one record at a time, so that a snapshot is never in memory both as records and as a state.
 
-use std::{collections::BTreeSet, sync::Arc};
-
 use super::{InvalidSnapshot, StateHead, StateRecord, contradiction};
-use crate::{issuance::Holder, state::State};
+use crate::state::{State, issuance::records::PendingIssuances};
 
 /// The highest counter value accepted from a snapshot. No real counter reaches it, and incrementing it cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 2;
@@ -13,14 +11,14 @@ const COUNTER_MAX: u64 = u64::MAX / 2;
 pub struct StateBuilder {
     /// `None` until the header record has arrived.
     state: Option<State>,
-    holders: BTreeSet<Arc<Holder>>,
+    pending: PendingIssuances,
 }
 
 impl StateBuilder {
     /// Adds the next record. The builder must be discarded after an error.
     pub fn push(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
         if let Some(state) = &mut self.state {
-            return state.put_record(record, &mut self.holders);
+            return state.put_record(record, &mut self.pending);
         }
 
         let StateRecord::Head(head) = record else { return Err(InvalidSnapshot::NoHead) };
@@ -33,9 +31,10 @@ impl StateBuilder {
         Ok(())
     }
 
-    /// Runs the checks that need all records, and returns the state.
+    /// Builds the indexes of the issuance log, runs the checks that need all records, and returns the state.
     pub fn finish(self) -> Result<State, InvalidSnapshot> {
         let mut state = self.state.ok_or(InvalidSnapshot::NoHead)?;
+        state.issuance.finish_loading(self.pending)?;
         state.revisions.rebuild_uppercase_revisions(&state.access);
 
         state.catalog.check_loaded()?;
@@ -67,7 +66,7 @@ impl State {
     }
 
     /// Passes a record to the part that owns it.
-    fn put_record(&mut self, record: StateRecord, holders: &mut BTreeSet<Arc<Holder>>) -> Result<(), InvalidSnapshot> {
+    fn put_record(&mut self, record: StateRecord, pending: &mut PendingIssuances) -> Result<(), InvalidSnapshot> {
         match &record {
             StateRecord::Head(_) => Err(InvalidSnapshot::SecondHead),
 
@@ -135,7 +134,7 @@ impl State {
             | StateRecord::LeafPod(..)
             | StateRecord::ServiceNames(_)
             | StateRecord::AssignedNames(_)
-            | StateRecord::JwtKey(_) => self.issuance.load_record(record, holders),
+            | StateRecord::JwtKey(_) => self.issuance.load_record(record, pending),
 
             StateRecord::Token(_)
             | StateRecord::LoginSubject(..)
@@ -158,7 +157,7 @@ impl State {
             | StateRecord::Acme(_) => self.access.load_record(record),
 
             StateRecord::Revocation(revocation) => {
-                self.issuance.note_revoked(&revocation.serial);
+                pending.revoked.push(revocation.serial);
                 self.revocation.load_record(record)
             }
             StateRecord::RevokedIssuer(_)
