@@ -149,6 +149,18 @@ label_values!(
 );
 
 label_values!(
+    /// The outcome of applying a server's changes to a revocation list.
+    DeltaOutcome {
+        /// The agent rebuilt a CRL, and verified its signature.
+        RebuiltCrl = "rebuilt_crl",
+        /// The agent rebuilt the list of revoked certificates that `authorize` uses.
+        RebuiltRevokedLeaves = "rebuilt_revoked_leaves",
+        /// The agent rejected the result, and fell back to complete lists.
+        Mismatch = "mismatch",
+    }
+);
+
+label_values!(
     /// The reason why a certificate was evicted from the leaf cache.
     EvictionReason {
         /// The cache was full.
@@ -201,6 +213,11 @@ pub(super) struct FlowLabels {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct RenewalLabels {
     pub(super) outcome: RenewalOutcome,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct DeltaLabels {
+    pub(super) outcome: DeltaOutcome,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -18,8 +18,8 @@ use prometheus_client::{
 use super::{register::MetricRegistry, signed};
 use crate::leaf_files::LeafFileProblems;
 use crate::telemetry::labels::{
-    DecisionLabels, EvictionLabels, EvictionReason, FlowLabels, LeafRequest, LeafRequestLabels, RenewalLabels,
-    RenewalOutcome, TopicKind, TopicKindLabels, Verdict,
+    DecisionLabels, DeltaLabels, DeltaOutcome, EvictionLabels, EvictionReason, FlowLabels, LeafRequest,
+    LeafRequestLabels, RenewalLabels, RenewalOutcome, TopicKind, TopicKindLabels, Verdict,
 };
 
 /// The leaf cache and authorization metrics that both agents and servers export.
@@ -85,6 +85,7 @@ pub(super) struct AgentMetrics {
     last_contact: Gauge,
     streams_opened: Counter,
     failovers: Counter,
+    list_deltas: Family<DeltaLabels, Counter>,
     issuance_failures: Family<FailureLabels, Counter>,
     server_connection_failures: Family<FailureLabels, Counter>,
     socket_connections_refused: Counter,
@@ -110,6 +111,12 @@ impl AgentMetrics {
         );
         let help = "Failovers from a server that could not sign certificates to one that could";
         registry.register("agent_failovers", help, self.failovers.clone());
+
+        let help = "Revocation lists that this agent rebuilt from deltas or failed to rebuild, by outcome";
+        registry.register("agent_list_deltas", help, self.list_deltas.clone());
+        for outcome in DeltaOutcome::ALL {
+            drop(self.list_deltas.get_or_create(&DeltaLabels { outcome: *outcome }));
+        }
 
         let help = "Certificates for workloads that the agent failed to obtain or renew, by reason";
         registry.register("agent_issuance_failures", help, self.issuance_failures.clone());
@@ -228,6 +235,16 @@ impl super::Metrics {
     /// Counts a failover from a server that could not sign.
     pub fn count_failover(&self) {
         self.agent.failovers.inc();
+    }
+
+    /// Counts an attempt to rebuild a revocation list from deltas.
+    pub fn count_list_delta(&self, outcome: DeltaOutcome) {
+        self.agent.list_deltas.get_or_create(&DeltaLabels { outcome }).inc();
+    }
+
+    /// Returns the number of attempts to rebuild a revocation list that had this outcome.
+    pub fn list_deltas(&self, outcome: DeltaOutcome) -> u64 {
+        self.agent.list_deltas.get_or_create(&DeltaLabels { outcome }).get()
     }
 
     /// Counts a certificate that this agent failed to obtain.
