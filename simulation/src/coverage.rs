@@ -231,6 +231,18 @@ coverage_points! {
     CrlListedLeaf = "a CRL subscriber loaded a leaf's revocation",
     /// A verifier dropped the CRL of a revoked issuer or a removed root.
     CrlWithdrawn = "a CRL subscriber dropped a withdrawn CRL",
+    /// An agent rebuilt a CRL from a delta.
+    CrlRebuilt = "an agent rebuilt a CRL from a delta",
+    /// An agent rebuilt the list of revoked leaves from a delta.
+    RevokedLeavesRebuilt = "an agent rebuilt the revoked leaves from a delta",
+    /// An agent applied deltas on more than one connection, without restarting.
+    DeltaAfterReconnect = "an agent applied deltas before and after a reconnect",
+    /// An agent applied a delta from a datacenter that was recovered or promoted.
+    DeltaAfterTakeover = "an agent applied a delta after a takeover",
+    /// An agent rejected a rebuilt CRL, and requested complete lists.
+    DeltaFallback = "an agent fell back to complete lists",
+    /// An agent enforced a new revocation, and also an older one that its server had lost.
+    LostLeafStayedRevoked = "an agent kept a leaf's revocation that its server had lost",
     /// The status covered a program that accepted a revoked certificate or rejected a valid one.
     HarmReported = "the status reported a harmed program",
     /// A rotation reached its deadline while a datacenter was absent, and asked the operator to decide.

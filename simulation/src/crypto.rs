@@ -2,6 +2,7 @@
 //! produces the same bytes. The formats are the production formats, so production code and operator tools can read the
 //! output.
 
+pub(crate) mod crl_fault;
 pub mod entropy;
 pub mod external_provider;
 pub mod failing;

@@ -33,6 +33,10 @@ const AGENTS_MAX: usize = 3;
 const SLOW_LINKS_EVERY: u64 = 32;
 /// One seed in this many has key encryption. The number is prime, so those seeds combine it with every other feature.
 const KEY_ENCRYPTION_EVERY: u64 = 11;
+/// One seed in this many stresses deltas, if it has CRL subscribers.
+const DELTA_STRESS_EVERY: u64 = 5;
+/// The seeds of a block below this number never stress deltas, because CI and the mutants depend on their traces.
+const DELTA_STRESS_FROM: u64 = 300;
 
 /// A duration after which every leaf, issuer and server certificate has expired. In generated scenarios, issuers and
 /// server certificates have a TTL of at most 30 days.
@@ -107,6 +111,9 @@ pub struct Scenario {
     /// Whether a verifier on each agent's host subscribes to CRLs. Older scenario files omit this field.
     #[serde(default)]
     pub has_crl_subscribers: bool,
+    /// See [`Self::stresses_deltas`]. Older scenario files omit this field.
+    #[serde(default)]
+    pub has_delta_stress: bool,
     /// Whether the servers encrypt their keys, and change their wrapping keys when they restart. Older scenario files
     /// omit this field.
     #[serde(default)]
@@ -196,6 +203,7 @@ impl Scenario {
             has_sign_ins: false,
             trust_change: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
+            has_delta_stress: seed % takeover::SEEDS_PER_BLOCK >= DELTA_STRESS_FROM && seed % DELTA_STRESS_EVERY == 3,
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
             // A quarter of the seeds that have programs.
             has_gateways: seed % 32 == 28,
@@ -257,6 +265,11 @@ impl Scenario {
         self.raft.heartbeat_interval = default("raft.heartbeat_interval");
         self.raft.election_timeout_min = default("raft.election_timeout_min");
         self.raft.election_timeout_max = default("raft.election_timeout_max");
+    }
+
+    /// Returns whether some agents cannot verify rebuilt CRLs, and leaves are revoked before and after each takeover.
+    pub const fn stresses_deltas(&self) -> bool {
+        self.has_delta_stress && self.has_crl_subscribers
     }
 
     /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.

@@ -40,7 +40,11 @@ use crate::{
     crypto::{external_provider::SimulatedExternalProvider, registry::KeyRegistry, verifiers},
     disk::Disk,
     faults::FaultInjector,
-    invariants::{Invariants, revocation::crls_converge, takeover::TakeoverInvariants},
+    invariants::{
+        Invariants,
+        revocation::{crls_converge, deltas_are_verified::DeltasAreVerified},
+        takeover::TakeoverInvariants,
+    },
     random::{Seed, Stream},
     scenario::Scenario,
     trace::{EventDetail, Kind, ProcessLifecycle, TraceRetention},
@@ -78,6 +82,8 @@ pub struct SimulationRun {
     /// The invariants for a run with an operator script. They replace `invariants`, which assume that no committed
     /// entry is ever lost. A run with service discovery or pod agents loses none, so it keeps `invariants`.
     takeover: Option<TakeoverInvariants>,
+    /// Applies to runs with and without takeovers.
+    deltas: DeltasAreVerified,
     roles: RoleTracker,
     random: Stream,
 }
@@ -159,6 +165,7 @@ impl SimulationRun {
             injector,
             invariants,
             takeover,
+            deltas: DeltasAreVerified::default(),
             roles: RoleTracker::default(),
             random: seed.stream("driver"),
         }
@@ -347,6 +354,7 @@ impl SimulationRun {
         for agent in self.shared.agents.values() {
             agent.track_connection(&self.shared);
             agent.track_roots(self.shared.clock.micros());
+            self.deltas.check(&self.shared, agent);
         }
 
         self.crash_exited_servers();

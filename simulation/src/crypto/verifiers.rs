@@ -18,7 +18,7 @@ use rustls::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::key_exchange::FixedSecretKeyExchange;
+use super::{crl_fault, key_exchange::FixedSecretKeyExchange};
 
 /// The cache of valid signatures is cleared when it reaches this size.
 const CACHE_ENTRIES_MAX: usize = 10_000;
@@ -116,6 +116,10 @@ struct CachingVerifier(&'static dyn SignatureVerificationAlgorithm);
 
 impl SignatureVerificationAlgorithm for CachingVerifier {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        if crl_fault::rejects(message) {
+            return Err(InvalidSignature);
+        }
+
         let kind = self.public_key_alg_id();
         let algorithm = self.signature_alg_id();
         once(&[&kind, &algorithm, key, message, signature], || self.0.verify_signature(key, message, signature))

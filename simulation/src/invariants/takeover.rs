@@ -72,6 +72,8 @@ pub(crate) struct TakeoverRecord {
     pub(crate) withdrawals: BTreeMap<Subject, BTreeSet<usize>>,
     /// The certificate chain that the workload on each agent's host uses.
     pub(crate) certificates: BTreeMap<String, Vec<Der>>,
+    /// The revoked leaves that the latest agent process on each host lists.
+    pub(crate) revoked_at_agents: BTreeMap<String, BTreeSet<Serial>>,
     /// The datacenters that are lost or revoked, or act as a second primary.
     pub(crate) detached: BTreeSet<usize>,
     /// The roots that a recovery may lose: they are not in the restored backup, and no surviving datacenter had

@@ -67,6 +67,7 @@ impl Scenario {
             has_sign_ins: false,
             trust_change: None,
             has_crl_subscribers: false,
+            has_delta_stress: false,
             has_key_encryption: false,
             has_gateways: false,
             has_proxy_restarts: false,

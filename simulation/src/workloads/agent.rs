@@ -58,6 +58,9 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
         return file_program::run(worker("program")).await;
     }
     if shared.scenario.has_takeover {
+        if shared.scenario.stresses_deltas() {
+            tokio::task::spawn_local(takeover::watch_revoked_leaves(worker("revoked leaves")));
+        }
         return takeover::keep_certificate(worker("certificate")).await;
     }
 

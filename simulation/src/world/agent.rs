@@ -11,9 +11,13 @@ use carrack_agent::{
     catalog::Registry, enroll::agent_token::AgentTokenText, leaf_cache::LeafCache, state_cache::StateCache,
 };
 use carrack_authority::{id::KeyId, spiffe::Name};
-use carrack_base::{config::agent::SocketSettings, data_directory::StorageBackend, open_files::OpenFileLimit};
+use carrack_base::{
+    config::agent::SocketSettings, data_directory::StorageBackend, open_files::OpenFileLimit,
+    telemetry::metrics::Metrics,
+};
 use carrack_ports::error_chain::format_chain;
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
+use rand::RngExt;
 use tokio::time::Instant;
 
 use super::{
@@ -28,6 +32,7 @@ use super::{
 use crate::{
     coverage::CoveragePoint,
     crypto::{
+        crl_fault,
         entropy::{ProcessIncarnation, SeededEntropy},
         keys::SeededKeyFactory,
         registry::KeyRegistry,
@@ -93,6 +98,8 @@ struct Process {
     is_asleep: bool,
     /// Whether the service manager leaves the agent stopped.
     is_disabled: bool,
+    /// Whether the current process rejects the signature of every CRL.
+    has_crl_fault: bool,
     /// When a fault last affected this host or its network links, in simulated microseconds.
     disturbed_at: u64,
 }
@@ -106,6 +113,8 @@ pub struct AgentCaches {
     pub leaves: Arc<LeafCache>,
     /// The service instances that programs have registered.
     pub registry: Registry,
+    /// The metrics of this process.
+    pub metrics: Arc<Metrics>,
 }
 
 /// The current and previous server connections of an agent, as reported by the agent.
@@ -175,6 +184,11 @@ impl AgentHost {
     /// Sets whether the service manager leaves the agent stopped.
     pub fn set_disabled(&self, is_disabled: bool) {
         self.process().is_disabled = is_disabled;
+    }
+
+    /// Whether the current process rejects the signature of every CRL.
+    pub fn has_crl_fault(&self) -> bool {
+        self.process().has_crl_fault
     }
 
     /// Returns how many times the agent has been started.
@@ -299,6 +313,8 @@ impl AgentHost {
         let text = format!("starts ({how}), incarnation {}", self.starts());
         shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Starting), text);
 
+        self.draw_crl_fault(&shared);
+
         let http = ([127, 0, 0, 1], HTTP_PORT).into();
         let options = AgentOptions {
             data_dir: PathBuf::from("/simulated"),
@@ -334,6 +350,17 @@ impl AgentHost {
         Ok(())
     }
 
+    fn draw_crl_fault(&self, shared: &RunContext) {
+        let mut random = shared.seed.stream(&format!("CRL fault of {}, start {}", self.host, self.starts()));
+        let has_fault = shared.scenario.stresses_deltas() && random.random_ratio(1, 3);
+        self.process().has_crl_fault = has_fault;
+
+        if has_fault {
+            crl_fault::inject();
+            shared.note(&self.host, Kind::State, "rejects the signature of every rebuilt CRL");
+        }
+    }
+
     fn socket_settings(&self, shared: &RunContext) -> Option<SocketSettings> {
         if let Some(pod) = InjectedPod::from_agent(self) {
             return Some(sidecars::socket_settings(pod));
@@ -354,6 +381,7 @@ impl AgentHost {
                 followed: agent.state_cache().clone(),
                 leaves: agent.leaves().clone(),
                 registry: agent.api_state().registry.clone(),
+                metrics: agent.api_state().metrics.clone(),
             });
             process.phase = Phase::Running;
         }

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use carrack_authority::x509::pem;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::AgentWorker;
+use super::{AgentWorker, RESPONSE_TIMEOUT};
+use crate::invariants::revocation::agents_list_revoked_leaves;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 
@@ -19,6 +20,23 @@ pub(super) async fn keep_certificate(mut worker: AgentWorker) {
             let chain = pem::decode_certificates(leaf["CertPEM"].as_str().unwrap_or_default());
             let chain = chain.expect("the agent returned a chain that is not valid PEM");
             worker.shared.workload_record().takeover.certificates.insert(worker.agent.host.clone(), chain);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Polls the list that `authorize` uses. An HTTP request would need a token, which a takeover may lose.
+pub(super) async fn watch_revoked_leaves(worker: AgentWorker) {
+    let AgentWorker { shared, agent, .. } = worker;
+    let Some(caches) = agent.caches() else { return };
+
+    // The previous process may have crashed before it stored its latest list.
+    shared.workload_record().takeover.revoked_at_agents.remove(&agent.host);
+
+    loop {
+        // A lookup fails while no server is reachable.
+        if let Ok(listed) = caches.followed.revoked(Instant::now() + RESPONSE_TIMEOUT).await {
+            agents_list_revoked_leaves::observe(&shared, &agent.host, &listed, caches.followed.now());
         }
         sleep(POLL_INTERVAL).await;
     }

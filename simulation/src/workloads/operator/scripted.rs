@@ -138,6 +138,10 @@ impl ScriptedOperator {
                 }
             }
 
+            if self.shared.scenario.stresses_deltas() {
+                self.revoke_new_leaves().await?;
+            }
+
             for _ in 0..self.operator.random.random_range(2..=6) {
                 self.change().await?;
             }

@@ -3,7 +3,12 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{acl::AccessorId, id::KeyId, root::RootPhase, x509::CertificateFacts};
+use carrack_authority::{
+    acl::AccessorId,
+    id::KeyId,
+    root::RootPhase,
+    x509::{CertificateFacts, pem},
+};
 use carrack_base::keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer};
 use carrack_server::backup::{file::Backup, recover::UnlockedBackup, secrets};
 use rand::{RngExt, seq::IteratorRandom};
@@ -11,9 +16,15 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{COMPLETES, Outcome, STEP_TIMEOUT, ScriptedOperator, state_of};
-use crate::{client::ApiResponse, invariants::takeover::Subject, world::datacenter_name};
+use crate::{
+    client::ApiResponse,
+    invariants::{revocation::agents_list_revoked_leaves, takeover::Subject},
+    world::datacenter_name,
+};
 
 const PARTNER: &str = "partner.example";
+/// The number of consecutive revocations. All but the first are deltas even for an agent that has just connected.
+const NEW_LEAVES_REVOKED: usize = 3;
 
 impl ScriptedOperator {
     /// Makes one random change in the primary datacenter, such as a root rotation or a revocation.
@@ -62,6 +73,23 @@ impl ScriptedOperator {
         }
 
         self.pause(3).await;
+        Ok(())
+    }
+
+    /// Issues and revokes leaves in the primary, and waits until the connected agents list each of them.
+    pub(super) async fn revoke_new_leaves(&mut self) -> Outcome {
+        for _ in 0..NEW_LEAVES_REVOKED {
+            let path = format!("/v1/agent/connect/ca/leaf/stolen-{}", self.shared.clock.micros());
+            let response = self.request(self.primary, "GET", &path, None).await?;
+
+            let chain = pem::decode_certificates(response["CertPEM"].as_str().unwrap_or_default());
+            let chain = chain.expect("the server returned a chain that is not valid PEM");
+            let leaf = CertificateFacts::read(chain[0].as_bytes()).expect("the server returned an unreadable leaf");
+
+            self.withdraw(self.primary, Subject::Leaf(leaf.serial, leaf.not_after)).await?;
+            self.wait(agents_list_revoked_leaves::NAME, agents_list_revoked_leaves::check).await?;
+            self.pause(2).await;
+        }
         Ok(())
     }
 

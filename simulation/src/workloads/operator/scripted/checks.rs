@@ -190,6 +190,10 @@ impl ScriptedOperator {
             shared.workload_record().harms.find_unreported().map_or(Ok(()), Err)
         })
         .await?;
+
+        if self.shared.scenario.stresses_deltas() {
+            self.revoke_new_leaves().await?;
+        }
         self.wait(crls_converge::NAME, crls_converge::check).await
     }
 
