@@ -6,16 +6,23 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_authority::{
     Command,
-    id::Digest,
+    crl::Crl,
+    id::{Digest, Serial},
     key::{Der, Signer},
     spiffe::{Name, SpiffeId},
     state::StateRecord,
-    x509::pem,
+    x509::{crl::CrlContents, pem},
 };
 use carrack_base::jwt::{document, jwk, svid};
-use carrack_fuzz::{LOGIN_CLAIMS, NOW, OIDC_CLAIMS, OIDC_CONFIG, TestSigner, trust_domain};
-use carrack_proto::stored::{self, Kind, Schema};
+use carrack_fuzz::{LOGIN_CLAIMS, NOW, OIDC_CLAIMS, OIDC_CONFIG, TestSigner, fixed_ca, trust_domain};
+use carrack_proto::{
+    agent::{CrlDocument, ListUpdate},
+    convert::crl::crl_to_wire,
+    lists::delta::diff,
+    stored::{self, Kind, Schema},
+};
 use carrack_server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
+use prost::Message;
 use serde_json::json;
 
 use crate::{DAY, Result, write};
@@ -91,7 +98,37 @@ pub(crate) fn write_keyless_seeds() -> Result {
     write_manifests()?;
     write_frames()?;
     write_tokens()?;
+    write_list_updates()?;
     write_envelopes()
+}
+
+/// Writes a CRL and a list of revoked leaves, each with a delta that adds one entry.
+fn write_list_updates() -> Result {
+    let (ca, key) = fixed_ca();
+    let signer = ca.key_id.unwrap_or(ca.public_key.id);
+    let crl_document = |count: u8| -> Result<Vec<u8>> {
+        let number = count.into();
+        let entries = (1..=count).map(|entry| (Serial([entry; 20]), NOW)).collect();
+        let der = CrlContents { number, this_update: NOW, entries }.sign(&ca, &key)?;
+
+        let crl = Crl { signer, root: signer, number, this_update: NOW, not_after: ca.not_after, der };
+        Ok(CrlDocument { crl: Some(crl_to_wire(&crl)), issuer: None }.encode_to_vec())
+    };
+    write_list_update(&signer.0, crl_document(3)?, &crl_document(4)?)?;
+
+    // The expiry cutoff has 8 bytes, and each entry has 28.
+    let revoked_document = |count: u8| Vec::from_iter(0..8 + 28 * count);
+    write_list_update(&[], revoked_document(3), &revoked_document(4))
+}
+
+fn write_list_update(crl_signer: &[u8], base: Vec<u8>, target: &[u8]) -> Result {
+    let update = ListUpdate {
+        crl_signer: crl_signer.to_vec().into(),
+        digest: Der::from(target).digest().0.to_vec().into(),
+        deltas: vec![diff(&base, target)],
+        complete: Some(base.into()),
+    };
+    write("list_update", update.encode_to_vec())
 }
 
 fn write_manifests() -> Result {

@@ -8,7 +8,7 @@ use carrack_authority::{
     spiffe::TrustDomain,
     time::Timestamp,
     x509::{
-        CertificateFacts,
+        CertificateFacts, SignedCertificate,
         certificate::{RootProfile, create_root},
     },
 };
@@ -57,11 +57,16 @@ impl Signer for TestSigner {
 
 /// Returns the same CA in every process.
 pub fn fixed_ca() -> (CertificateFacts, TestSigner) {
+    (fixed_root().facts, TestSigner::fixed())
+}
+
+/// Returns the certificate of [`fixed_ca`].
+pub fn fixed_root() -> SignedCertificate {
     let signer = TestSigner::fixed();
     let trust_domain = &trust_domain();
     let ttl = Duration::from_secs(86_400);
     let root = create_root(&signer, &RootProfile { trust_domain, serial: Serial([9; 20]), now: NOW, ttl });
-    (root.expect("failed to create the root").facts, signer)
+    root.expect("failed to create the root")
 }
 
 /// Converts `result` to an `Option`. Also formats the error, so that fuzzing covers the code that slices and escapes
