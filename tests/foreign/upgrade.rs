@@ -9,6 +9,7 @@ use carrack_tests::{
     key_encryption::{wait_for_problem, write_wrapping_key},
     load::Load,
     released::{self, Release},
+    revocation::{EnforcingAgent, revoke_new_leaf},
     server::{Server, Start},
     wait,
 };
@@ -132,6 +133,39 @@ fn a_level_4_server_opens_keys_that_this_build_has_encrypted() {
         assert!(server.data_directory().join("keys/keys.enc").exists());
         wait::until("a certificate", || server.client().with_token(&token).read("/v1/agent/connect/ca/leaf/web"));
     }
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn revocations_reach_old_and_new_agents_and_deltas_start_at_level_5() {
+    let released = released::LEVEL_4.carrack();
+    let mut cluster = Cluster::form_with_binary(&released, 1);
+    let old_agent = EnforcingAgent::start(&cluster, "old", Some(&released));
+    let new_agent = EnforcingAgent::start(&cluster, "new", None);
+
+    // The first revocation of each step may arrive in a complete list.
+    let mut revoked = Vec::new();
+    let mut revoke_twice = |cluster: &Cluster| {
+        for _ in 0..2 {
+            revoked.push(revoke_new_leaf(cluster, &format!("stolen-{}", revoked.len())));
+            for leaf in revoked.iter().rev() {
+                old_agent.wait_until_revoked(leaf);
+                new_agent.wait_until_revoked(leaf);
+            }
+        }
+    };
+
+    revoke_twice(&cluster);
+    install(cluster.server("a"), None);
+    revoke_twice(&cluster);
+    assert_eq!(new_agent.delta_counts(), [0; 3], "a server sent deltas below feature level 5");
+
+    // Both streams stay open while the level rises.
+    wait::until("the upgrade to finish", || finish(&cluster).output_or_reason());
+    revoke_twice(&cluster);
+
+    let counts = new_agent.delta_counts();
+    assert!(matches!(counts, [(1..), (1..), 0]), "expected deltas of both lists and no fallback: {counts:?}");
 }
 
 /// Upgrades five servers one at a time, while an agent and clients use them.

@@ -2,6 +2,7 @@
 
 mod admission;
 mod datacenters;
+mod deltas;
 mod files;
 mod issuers;
 mod recovery;

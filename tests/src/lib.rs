@@ -39,6 +39,7 @@ pub mod rapid_reset;
 pub mod raw;
 pub mod released;
 pub mod renewal;
+pub mod revocation;
 pub mod round_robin;
 pub mod script;
 pub mod server;
