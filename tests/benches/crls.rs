@@ -1,6 +1,8 @@
 //! Measures how long a revocation takes to reach many CRL subscribers on three servers. Each emulated agent has one
 //! subscriber, which acknowledges a set of CRLs immediately. Certificate files would add the time for their reload.
 //! The emulated agents do not reconnect, so an election that closes their streams fails the run.
+//!
+//! Every agent requests deltas. Only a sample rebuilds and verifies the lists; see `follower::lists`.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -19,11 +21,12 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use crate::{
+    comparison::{Build, Comparison},
     figures::{Figures, progress},
-    follower::StreamTracker,
+    follower::{ListDelivery, StreamTracker},
     issuing::{CLIENTS, new_service, put, text},
     latencies::Latencies,
-    process::{mean_memory_mib, usage},
+    process::{cpu_seconds, mean_memory_mib, memory},
     scale::fleet::Fleet,
 };
 
@@ -43,37 +46,52 @@ pub(crate) struct CrlsArguments {
     /// Numbers of entries in the CRL, in ascending order
     #[arg(long, value_delimiter = ',', default_values_t = [10, CRL_ENTRIES_MAX])]
     entries: Vec<usize>,
+    #[command(flatten)]
+    comparison: Comparison,
     /// Print every sample as JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
+impl CrlsArguments {
+    /// Returns each CRL size with the previous one.
+    fn steps(&self) -> impl Iterator<Item = (&usize, &usize)> {
+        self.entries.iter().zip([&0].into_iter().chain(&self.entries))
+    }
+}
+
 pub(crate) fn run(arguments: &CrlsArguments) -> anyhow::Result<()> {
-    let steps = || arguments.entries.iter().zip([&0].into_iter().chain(&arguments.entries));
     ensure!(
-        steps().all(|(entries, previous)| (previous + SAMPLES..=CRL_ENTRIES_MAX).contains(entries)),
+        arguments.steps().all(|(entries, previous)| (previous + SAMPLES..=CRL_ENTRIES_MAX).contains(entries)),
         "--entries must ascend in steps of at least {SAMPLES}, up to {CRL_ENTRIES_MAX}"
     );
 
-    let cluster = Cluster::form(3);
+    let mut figures = Figures::default();
+    let result = arguments.comparison.for_each_build(|build| measure(build, arguments, &mut figures));
+
+    // Print the partial results even if the benchmark failed, because they took minutes to measure.
+    figures.print(arguments.json)?;
+    result
+}
+
+fn measure(build: &Build, arguments: &CrlsArguments, figures: &mut Figures) -> anyhow::Result<()> {
+    let cluster = Cluster::form_with_binary(&build.program, 3);
     let agents = usize::from(arguments.agents);
     let operator = cluster.any().client().with_token(&cluster.token);
     let tracker = Arc::new(StreamTracker::with_crls());
+
     progress("joining agents");
     let fleet = Fleet::connect(&cluster, agents, tracker.clone())?;
     let bench = Bench { cluster, operator, tracker, agents };
-    let mut figures = Figures::default();
     bench.wait_for_acknowledgements("")?;
 
-    let result = steps().try_for_each(|(entries, previous)| {
-        let column = format!("{entries} entries");
-        progress(&format!("measuring with {column}"));
+    let result = arguments.steps().try_for_each(|(entries, previous)| {
+        let column = build.column(&format!("{entries} entries"));
+        progress(&format!("measuring {column}"));
         bench.add_entries(entries - previous - SAMPLES)?;
         (0..SAMPLES).try_for_each(|_| bench.time_revocation(&mut |row, value| figures.add(&column, row, value)))
     });
 
-    // Print the partial results even if the benchmark failed, because they took minutes to measure.
-    figures.print(arguments.json)?;
     fleet.disconnect().and(result)
 }
 
@@ -113,8 +131,9 @@ impl Bench {
         let server_cpu = cpu_seconds(&servers)?;
         let own_cpu = cpu_seconds(&own)?;
 
-        // Searching each agent's CRL for the serial number would take CPU time from the servers.
+        self.tracker.lists.expect(serial.parse()?);
         self.tracker.expect(Arc::new(|update| matches!(update, Update::CrlsComplete(_))));
+
         let command = self.cluster.any().command(&self.cluster.token, &["leaf", "revoke", &serial]);
         let started_at = Instant::now();
         let revocation = thread::spawn(|| command.run().output_or_reason());
@@ -124,6 +143,7 @@ impl Bench {
 
         let arrivals = runtime()
             .block_on(async { timeout(wait::DEFAULT_TIMEOUT, self.tracker.arrivals(self.agents)).await })??;
+        let delivery = self.wait_for_lists()?;
         ensure!(self.count_signed_crls()? == signed + 1, "an unrelated CRL was signed during the measurement");
 
         let arrivals = Latencies::new(arrivals.into_iter().map(|at| at.duration_since(started_at)).collect());
@@ -131,10 +151,26 @@ impl Bench {
         add("half of the agents have the CRL, ms", arrivals.percentile_ms(50));
         add("all agents have the CRL, ms", arrivals.percentile_ms(100));
         add("all acknowledgements are recorded, ms", acknowledged.as_secs_f64() * 1e3);
+
         add("CPU time of all servers, s", cpu_seconds(&servers)? - server_cpu);
         add("CPU time of the emulated agents, s", cpu_seconds(&own)? - own_cpu);
         add("memory per server, MiB", mean_memory_mib(&servers)?);
+        add("peak memory per server so far, MiB", mean_peak_mib(&servers)?);
+        add("lists sent to each agent, KiB", delivery.bytes as f64 / 1024.0 / self.agents as f64);
+        add("lists sent as deltas, %", 100.0 * delivery.deltas as f64 / delivery.updates as f64);
         Ok(())
+    }
+
+    /// Waits until every agent has received both the CRL and the revoked leaves, which are not acknowledged.
+    fn wait_for_lists(&self) -> anyhow::Result<ListDelivery> {
+        let deadline = Instant::now() + wait::DEFAULT_TIMEOUT;
+        loop {
+            if let Some(delivery) = self.tracker.lists.delivery(self.agents) {
+                return Ok(delivery);
+            }
+            ensure!(Instant::now() < deadline, "timed out waiting for the revocation in both lists of every agent");
+            thread::sleep(POLL_INTERVAL);
+        }
     }
 
     /// Waits until every agent has acknowledged a CRL that lists `serial`, or the current CRLs if `serial` is empty.
@@ -166,6 +202,6 @@ async fn issue(client: &Http) -> anyhow::Result<String> {
     text(&response.json(), "/SerialNumber")
 }
 
-fn cpu_seconds(processes: &[u32]) -> anyhow::Result<f64> {
-    processes.iter().map(|process| Ok(usage(*process)?.cpu_seconds)).sum()
+fn mean_peak_mib(processes: &[u32]) -> anyhow::Result<f64> {
+    processes.iter().map(|process| Ok(memory(*process)?.peak_mib / processes.len() as f64)).sum()
 }

@@ -1,6 +1,8 @@
 //! Emulates the stream of an agent, which subscribes to the state that its workloads need. One agent connection carries
 //! many streams. Each stream records when an expected update arrives.
 
+mod lists;
+
 use std::{
     collections::BTreeSet,
     sync::{
@@ -40,6 +42,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Streaming, transport::Channel};
 use uuid::Uuid;
 
+pub(crate) use self::lists::ListDelivery;
+use self::lists::ListTracker;
+
 /// The largest message that an agent accepts.
 const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The capacity of each stream's request queue.
@@ -57,6 +62,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub(crate) struct StreamTracker {
     wants_crls: bool,
+    pub(crate) lists: ListTracker,
     awaited: Mutex<ExpectedUpdate>,
     /// The number of streams that have received the server's first message.
     open: AtomicUsize,
@@ -81,7 +87,7 @@ struct ExpectedUpdate {
 pub(crate) type UpdateMatcher = Arc<dyn Fn(&Update) -> bool + Send + Sync>;
 
 impl StreamTracker {
-    /// Creates a tracker whose streams also request the CRLs, register a subscriber and acknowledge each set.
+    /// Creates a tracker whose streams also request CRLs and deltas, register a subscriber and acknowledge each set.
     pub(crate) fn with_crls() -> Self {
         Self { wants_crls: true, ..Self::default() }
     }
@@ -204,6 +210,13 @@ async fn run(
     tracker.count(&tracker.open);
 
     tracker.may_subscribe.subscribe().wait_for(|may_subscribe| *may_subscribe).await?;
+    let mut list_receiver = None;
+    if tracker.wants_crls {
+        // An older server ignores this request, and sends complete lists.
+        send(&requests, Payload::WantsDeltas(Nothing {})).await?;
+        list_receiver = tracker.lists.assign_receiver();
+    }
+
     let mut subscriptions = vec![What::Bundle(Nothing {}), What::Token(token.as_bytes().to_vec().into())];
     subscriptions.extend(topics);
     subscriptions.push(What::Revoked(Nothing {}));
@@ -235,6 +248,11 @@ async fn run(
         if let (Update::Bundle(_) | Update::Alive(_), Some(trust)) = (&update, &trust) {
             send(&requests, Payload::LoadedTrust(trust.clone())).await?;
         }
+
+        if let Some(list_receiver) = &mut list_receiver {
+            tracker.lists.verify(list_receiver, &update).context("cannot rebuild a revocation list")?;
+        }
+        tracker.lists.count(&update);
 
         tracker.record(&update, &mut last);
         if let (Update::CrlsComplete(_), Some(subscriber)) = (&update, &subscriber) {
