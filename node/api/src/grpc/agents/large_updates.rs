@@ -24,10 +24,18 @@ pub(super) struct LargeUpdates {
 impl LargeUpdates {
     /// Lets the server's other tasks run before a large update is sent. The lock is released before the update is
     /// written, so a slow agent does not delay the others.
-    pub(super) async fn wait_for_turn(&self, bytes: usize) {
-        if bytes >= LARGE_BYTES {
-            take_turn(&self.other_topics).await;
+    pub(super) async fn wait_for_turn(self: &Arc<Self>, bytes: usize) {
+        if bytes < LARGE_BYTES {
+            return;
         }
+
+        // A separate task takes the lock, because a stream is not polled while an earlier message awaits flow control.
+        let queues = self.clone();
+        let mut turn = JoinSet::new();
+        turn.spawn(async move { take_turn(&queues.other_topics).await });
+
+        // The task fails only when the runtime shuts down.
+        let _ = turn.join_next().await;
     }
 }
 
@@ -91,6 +99,15 @@ mod tests {
 
         drop(busy);
         EndpointTurn::default().wait(&queues, LARGE_BYTES).await;
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_is_no_longer_polled_does_not_block_the_queue() {
+        let queues = Arc::<LargeUpdates>::default();
+        let mut blocked_stream = Box::pin(queues.wait_for_turn(LARGE_BYTES));
+        assert!(blocked_stream.as_mut().now_or_never().is_none());
+
+        queues.wait_for_turn(LARGE_BYTES).await;
     }
 
     #[tokio::test]
