@@ -68,13 +68,14 @@ impl Task for DeliveryTask {
                 return Ok(Step::Acted);
             }
 
-            let datacenter = self.0.identity.datacenter.clone();
-            let report = own_report(state, now, &presence.absent_servers);
-            if state.federation().datacenters().next().is_some()
-                && state.revocation().crls().report_of(&datacenter) != Some(&report)
-            {
-                let report = DatacenterCrlReport { datacenter, revision: Revision(state.index()), report };
-                commit(replica, Command::Crl(CrlCommand::Report(report.into()))).await?;
+            // Only other datacenters need the report, which scans every revoked leaf.
+            if state.federation().datacenters().next().is_some() {
+                let datacenter = self.0.identity.datacenter.clone();
+                let report = own_report(state, now, &presence.absent_servers);
+                if state.revocation().crls().report_of(&datacenter) != Some(&report) {
+                    let report = DatacenterCrlReport { datacenter, revision: Revision(state.index()), report };
+                    commit(replica, Command::Crl(CrlCommand::Report(report.into()))).await?;
+                }
             }
 
             sleep(STEP_INTERVAL_MIN).await;
