@@ -131,7 +131,7 @@ async fn acknowledge_or_wait(context: &ServerContext, timers: &mut AckTimers) ->
                 .chain(next_grace_expiry)
                 .chain(is_waiting.then_some(QUERY_INTERVAL))
                 .fold(CHECK_INTERVAL, Duration::min);
-            wait_for_change(context, &state, wait).await;
+            wait_for_change(context, state, wait).await;
             Ok(())
         }
         AcknowledgeStep::Report { bundle, lagging } => {
@@ -184,7 +184,7 @@ fn is_dismissed(state: &State, agent: &Name) -> bool {
     state.roots().parties().is_dismissed(&PartyId::Agent(agent.clone()))
 }
 
-async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration) {
+async fn wait_for_change(context: &ServerContext, state: State, wait: Duration) {
     let deadline = Instant::now() + wait;
     let changes = WATCHED.iter().map(|key| {
         let after = state.modified(key);
@@ -201,5 +201,9 @@ async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration)
         sleep(DEBOUNCE).await;
     };
 
-    select_all(changes.chain([agents.boxed(), sleep_until(deadline).boxed()])).await;
+    let changed = select_all(changes.chain([agents.boxed(), sleep_until(deadline).boxed()]));
+
+    // An old state keeps a copy of everything that has changed since.
+    drop(state);
+    changed.await;
 }
