@@ -203,6 +203,11 @@ impl Crls {
         self.by_signer.get(signer)
     }
 
+    /// Returns all CRLs, ordered by signer.
+    pub fn all(&self) -> impl Iterator<Item = &CrlRecord> {
+        self.by_signer.values().map(|record| &**record)
+    }
+
     /// Returns the CRLs that were stored after `revision`, ordered by signer.
     pub fn modified_after(&self, revision: Revision) -> impl Iterator<Item = &Crl> {
         self.by_signer.values().filter(move |record| record.modified > revision).map(|record| &record.crl)

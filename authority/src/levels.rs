@@ -214,6 +214,8 @@ pub const CATALOG: FeatureLevel = FIFTH;
 pub const POD_AGENTS: FeatureLevel = FIFTH;
 /// An auth method can have the type `oidc`. An older server would treat it as `jwt`.
 pub const OIDC_SIGN_IN: FeatureLevel = FIFTH;
+/// Agents can receive only the changes to the CRLs and to the revoked leaves.
+pub const LIST_DELTAS: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.

@@ -3,10 +3,12 @@
 //!
 //! - The gRPC modules, such as [`raft`], [`agent`] and [`wan`], are generated from this crate's `proto/` directory.
 //! - [`convert`] translates between those messages and the domain types of `carrack_authority`.
+//! - [`lists`] transfers CRLs and the revoked leaves to agents as deltas.
 //! - [`stored`] defines the format on disk. Start with [`stored::encode`] and [`stored::Kind`].
 
 pub mod codec;
 pub mod convert;
+pub mod lists;
 pub mod stored;
 
 /// gRPC services and messages between the servers of one datacenter.

@@ -6,6 +6,7 @@
 //! `failover` looks for another server when a signing request fails.
 
 mod failover;
+mod lists;
 mod rejection;
 mod session;
 
@@ -46,6 +47,7 @@ use carrack_ports::{Entropy, error_chain::format_chain};
 use carrack_proto::{
     agent::{FollowRequest, LeaveRequest, OwnCertificate, RenewRequest, agents_client::AgentsClient, follow_request},
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY},
+    lists::ListReceiver,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -58,8 +60,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use self::failover::SearchBackoff;
 pub use self::rejection::AgentRejected;
+use self::{failover::SearchBackoff, lists::DeltaFallback};
 use crate::{
     data_directory::ServerContacts,
     state_cache::{StateCache, Topic},
@@ -117,6 +119,7 @@ pub struct ServerLink {
     configured: Vec<String>,
     current: watch::Sender<Option<Connection>>,
     search_backoff: tokio::sync::Mutex<SearchBackoff>,
+    delta_fallback: DeltaFallback,
     log_limiter: LogLimiter,
     /// Counts the times that the agent has resumed from a suspension. Each one closes the current stream.
     resumptions: watch::Sender<u64>,
@@ -155,6 +158,7 @@ impl ServerLink {
             configured,
             current,
             search_backoff: tokio::sync::Mutex::default(),
+            delta_fallback: DeltaFallback::default(),
             log_limiter: LogLimiter::default(),
             resumptions,
         }
@@ -385,6 +389,7 @@ impl ServerLink {
             outgoing: VecDeque::new(),
             reported_file_problems: None,
             changed_crls: Vec::new(),
+            lists: ListReceiver::default(),
         };
         session.run(responses).await
     }
@@ -468,6 +473,7 @@ struct Session<'a> {
     reported_file_problems: Option<bool>,
     /// The CRLs that have arrived since the last complete set.
     changed_crls: Vec<Crl>,
+    lists: ListReceiver,
 }
 
 /// The reason why a stream ended.

@@ -24,10 +24,11 @@ use tonic::{
     service::{Routes, interceptor::InterceptedService},
     transport::Server,
 };
+use tower::util::MapResponseLayer;
 
 pub use self::formation::routes_of_empty_server;
 use self::{
-    agents::{AgentsService, authenticate_agent},
+    agents::{AgentsService, authenticate_agent, response_body::install_stream_body},
     certificates::CertificatesService,
     cluster::ClusterService,
     federation::FederationService,
@@ -95,9 +96,12 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
         Ok(request)
     });
 
-    Routes::new(cluster.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    let agents = Routes::new(agents.max_decoding_message_size(MESSAGE_BYTES_MAX)).into_axum_router();
+    let agents = agents.route_layer(MapResponseLayer::new(install_stream_body));
+
+    Routes::from(agents)
+        .add_service(cluster.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(certificates.max_decoding_message_size(MESSAGE_BYTES_MAX))
-        .add_service(agents.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(federation.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(formation.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(peer_calls.max_decoding_message_size(MESSAGE_BYTES_MAX))

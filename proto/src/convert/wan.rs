@@ -50,7 +50,7 @@ pub struct MalformedMessage {
     pub reason: String,
 }
 
-pub(super) fn malformed_field(what: &'static str, reason: impl ToString) -> MalformedMessage {
+pub(crate) fn malformed_field(what: &'static str, reason: impl ToString) -> MalformedMessage {
     MalformedMessage { what, reason: reason.to_string() }
 }
 

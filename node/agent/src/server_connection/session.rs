@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 
-use carrack_authority::{acl::token::secret_digest, crl::CRLS_MAX, id::Revision, spiffe::Name, time::Timestamp};
+use carrack_authority::{acl::token::secret_digest, id::Revision, spiffe::Name, time::Timestamp};
 use carrack_base::log;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
@@ -40,6 +40,10 @@ impl Session<'_> {
         let first = wait_until_caught_up(&mut responses, state_cache.newest(), self.server).await?;
         if let Some(Update::Alive(heartbeat)) = &first.update {
             state_cache.record_catalog_revision(catalog_revision(heartbeat, Revision(first.revision)));
+        }
+
+        if !self.link.delta_fallback.is_active() {
+            self.outgoing.push_back(follow_request::Payload::WantsDeltas(Nothing {}));
         }
 
         let bundle = Subscribe { number: BUNDLE_SUBSCRIPTION, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
@@ -164,6 +168,8 @@ impl Session<'_> {
             }
             (Update::Bundle(bundle), _) => {
                 let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;
+                self.lists.set_bundle(&bundle);
+
                 let contacts =
                     ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
                 if state_cache.update_bundle(revision, bundle) {
@@ -181,10 +187,8 @@ impl Session<'_> {
                     self.link.current.send_modify(|current| *current = current.take().or(Some(connection)));
                 }
             }
-            (Update::Crl(_), _) if self.changed_crls.len() >= CRLS_MAX => {
-                return Err(Status::internal(format!("the server sent more than {CRLS_MAX} CRLs")));
-            }
-            (Update::Crl(crl), _) => self.changed_crls.push(crl_from_wire(&crl).map_err(|error| unreadable(&error))?),
+            (Update::Crl(crl), _) => self.add_changed_crl(crl_from_wire(&crl).map_err(|error| unreadable(&error))?)?,
+            (Update::List(update), topic) => self.handle_list(&update, topic.as_ref())?,
             (Update::CrlsComplete(_), _) => state_cache.update_crls(revision, std::mem::take(&mut self.changed_crls)),
             // The subscription was cancelled in the meantime.
             (_, None) => {}

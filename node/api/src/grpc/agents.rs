@@ -6,6 +6,8 @@ mod instance_reports;
 mod large_updates;
 pub(super) mod pod_restrictions;
 mod readable_topics;
+pub(super) mod response_body;
+mod revoked_leaves;
 mod stream;
 mod token_lookups;
 
@@ -467,9 +469,8 @@ impl AgentsService {
         let agent_stream = stream::AgentStream::new(self, (agent, presence), (pod, pod_permit), reads);
         let applied = self.context.replica.state();
         let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
-        let stream: RpcStream<FollowResponse> = Box::pin(agent_stream.run(request.into_inner()));
 
-        let mut response = Response::new(stream);
+        let mut response = response_body::stream_response(Box::pin(agent_stream.run(request.into_inner())));
         // Send the time that the servers agree on, because this server's own clock may be wrong.
         if let Some(date) = http_date::write(time).and_then(|date| date.parse().ok()) {
             response.metadata_mut().insert(http_date::HEADER, date);

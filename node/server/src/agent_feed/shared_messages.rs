@@ -1,11 +1,11 @@
 //! Builds the messages that this server sends to every agent. Each is built once and shared by all streams.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     State, WatchKey,
-    crl::Crls,
-    id::Revision,
+    crl::CrlRecord,
+    id::{KeyId, Revision},
     member::Member,
     plan::reissue::early_renewal_windows,
     root::{Ca, Root},
@@ -15,6 +15,7 @@ use carrack_base::log;
 use carrack_proto::{
     agent,
     convert::agent::{BundleUpdate, bundle_to_wire},
+    lists::SharedList,
 };
 use futures::future::select_all;
 use tokio::{
@@ -27,6 +28,9 @@ use crate::context::ServerContext;
 /// Timeout of one wait for a state change.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The encoded updates of each CRL, by signer.
+pub type SharedCrls = BTreeMap<KeyId, Arc<SharedList>>;
+
 /// The state that is sent to every agent.
 #[derive(Clone, Debug, Default)]
 pub struct SharedMessages {
@@ -35,7 +39,7 @@ pub struct SharedMessages {
     /// Whether this server is being removed. Its agents must move to another server before it stops receiving updates.
     pub is_leaving: bool,
     /// The CRLs for the agents that request them. They come from the same state as the trust bundle.
-    pub crls: Crls,
+    pub crls: SharedCrls,
     pub crl_revision: Revision,
 }
 
@@ -68,7 +72,11 @@ pub async fn publish_shared_messages(
             let deadline = Instant::now() + WATCH_TIMEOUT;
             let keys = WATCHED.iter().chain(&[WatchKey::Crls]);
             let changes = keys.map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
-            if let (Err(error), ..) = select_all(changes).await {
+            let changed = select_all(changes);
+
+            // An old state keeps a copy of everything that has changed since.
+            drop(state);
+            if let (Err(error), ..) = changed.await {
                 log::warn!(%error, "cannot watch the replicated state for changes; updates to agents are delayed");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
@@ -87,6 +95,9 @@ fn publish(sender: &watch::Sender<Arc<SharedMessages>>, state: &State, context: 
     let bundle = bundle.map(|bundle| (revision, bundle));
     let is_leaving = state.cluster().member(context.identity.node).is_some_and(|member| member.is_leaving);
 
+    let previous = sender.borrow().clone();
+    let crls = share_crls(state.revocation().crls().all(), &previous.crls);
+
     sender.send_if_modified(|messages| {
         // The revision comes from the tables, so every server reports the same revision for the same bundle. An agent
         // that switches servers uses it to detect a lagging server.
@@ -95,15 +106,20 @@ fn publish(sender: &watch::Sender<Arc<SharedMessages>>, state: &State, context: 
         let has_changed = revision_of(&messages.bundle) != revision_of(&bundle)
             || messages.crl_revision != state.revisions().crl_revision();
         if has_changed {
-            *messages = Arc::new(SharedMessages {
-                bundle,
-                is_leaving,
-                crls: state.revocation().crls().clone(),
-                crl_revision: state.revisions().crl_revision(),
-            });
+            *messages =
+                Arc::new(SharedMessages { bundle, is_leaving, crls, crl_revision: state.revisions().crl_revision() });
         }
         has_changed
     });
+}
+
+/// Encodes the CRLs that have changed since `previous`, and reuses the others.
+fn share_crls<'a>(records: impl Iterator<Item = &'a CrlRecord>, previous: &SharedCrls) -> SharedCrls {
+    let share = |record: &CrlRecord| match previous.get(&record.crl.signer) {
+        Some(list) if list.revision() == record.modified => list.clone(),
+        outdated => Arc::new(SharedList::from_crl(record, outdated.map(Arc::as_ref))),
+    };
+    records.map(|record| (record.crl.signer, share(record))).collect()
 }
 
 /// Builds the bundle message: the data that verifiers trust, and the addresses of this datacenter's servers. Returns
@@ -152,3 +168,6 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
         expiry_cutoff: Some(state.cluster().expiry_cutoff()),
     })
 }
+
+#[cfg(test)]
+mod tests;

@@ -25,6 +25,7 @@ use carrack_proto::{
         agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
         catalog::{encode_endpoints, encode_query},
     },
+    lists::SharedList,
 };
 use carrack_raft::{Replica, StateChange};
 use tokio::{
@@ -79,9 +80,19 @@ pub struct TopicValue {
     pub revision: u64,
     /// The message for the subscribers.
     pub update: Update,
+    /// For the revoked leaves, the encoded forms of `update`, which streams send instead.
+    pub list: Option<Arc<SharedList>>,
 }
 
 impl TopicValue {
+    fn new(revision: u64, update: Update, previous: Option<&SharedList>) -> Self {
+        let list = match &update {
+            Update::Revoked(revoked) => Some(Arc::new(SharedList::from_revoked(Revision(revision), revoked, previous))),
+            _ => None,
+        };
+        Self { revision, update, list }
+    }
+
     /// Returns whether this value ends the subscription, because the token or agent does not exist or the data cannot
     /// be sent.
     pub fn is_terminal(&self) -> bool {
@@ -222,7 +233,7 @@ impl Topics {
         feed.evaluated_at = state.index();
         let update = self.evaluate(&state, topic);
         if update != feed.value.update {
-            feed.value = Arc::new(TopicValue { revision: state.index(), update });
+            feed.value = Arc::new(TopicValue::new(state.index(), update, feed.value.list.as_deref()));
             feed.notify_subscribers();
         }
     }
@@ -240,7 +251,7 @@ impl Topics {
             Topic::Query(_) => vec![WatchKey::Queries],
         };
 
-        let value = Arc::new(TopicValue { revision: state.index(), update });
+        let value = Arc::new(TopicValue::new(state.index(), update, None));
         Feed { value, evaluated_at: state.index(), throttled_until: Instant::now(), keys, subscribers: BTreeMap::new() }
     }
 

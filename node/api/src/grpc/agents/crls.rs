@@ -7,7 +7,7 @@ use carrack_authority::{
 };
 use carrack_proto::{
     agent::{CrlAdmission, CrlSubscriber, FollowResponse, Nothing, follow_response::Update},
-    convert::crl::crl_to_wire,
+    lists::{ListCursor, ListFormat},
 };
 use carrack_server::{
     agent_feed::shared_messages::SharedMessages,
@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status};
 use super::{
     AgentsService, authenticate_agent,
     pod_restrictions::{check_crl_subscriber, pod_of},
+    response_body::StreamMessage,
     stream::HEARTBEAT_INTERVAL,
 };
 
@@ -31,8 +32,8 @@ pub(super) const REPORTS_MAX: usize = 512;
 /// The CRLs that one stream has been sent.
 #[derive(Default)]
 pub(super) struct CrlCursor {
-    /// The revision of the last complete set, or `None` if the agent has not requested CRLs.
-    sent: Option<Revision>,
+    /// The last complete set, or `None` if the agent has not requested CRLs.
+    sent: Option<ListCursor>,
     /// The revision that was current when the agent requested CRLs.
     earliest: Revision,
 }
@@ -44,22 +45,27 @@ impl CrlCursor {
         if self.sent.is_none() {
             let applied = server.replica.read_linearizable(Instant::now() + HEARTBEAT_INTERVAL).await;
             let applied = applied.map_err(|error| Status::unavailable(format!("cannot read the CRLs: {error}")))?;
-            *self = Self { sent: Some(Revision::default()), earliest: applied.state.revisions().crl_revision() };
+            *self = Self { sent: Some(ListCursor::default()), earliest: applied.state.revisions().crl_revision() };
         }
         Ok(())
     }
 
     /// Returns the messages that bring the agent up to date.
-    pub(super) fn next(&mut self, shared: &SharedMessages) -> Vec<FollowResponse> {
-        let Some(sent) = self.sent.filter(|sent| *sent < shared.crl_revision && self.earliest <= shared.crl_revision)
+    pub(super) fn next(&mut self, shared: &SharedMessages, format: ListFormat) -> Vec<StreamMessage> {
+        let revision = shared.crl_revision;
+        let Some(cursor) = self.sent.as_mut().filter(|cursor| cursor.sent() < revision && self.earliest <= revision)
         else {
             return Vec::new();
         };
-        self.sent = Some(shared.crl_revision);
 
-        let changed = shared.crls.modified_after(sent).map(|crl| Update::Crl(crl_to_wire(crl)));
-        let message = |payload| FollowResponse { number: 0, revision: shared.crl_revision.0, update: Some(payload) };
-        changed.chain([Update::CrlsComplete(Nothing {})]).map(message).collect()
+        let changed = shared.crls.values().filter(|crl| crl.revision() > cursor.sent());
+        let updates = changed.map(|crl| StreamMessage::from_shared(0, revision, crl.update_for(cursor, format)));
+        let complete =
+            FollowResponse { number: 0, revision: revision.0, update: Some(Update::CrlsComplete(Nothing {})) };
+        let messages = updates.chain([complete.into()]).collect();
+
+        cursor.advance(revision, format);
+        messages
     }
 }
 

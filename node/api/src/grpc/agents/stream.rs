@@ -1,5 +1,6 @@
 //! The subscription stream of one agent. The server sends the full value of each topic on subscription and after every
-//! change. The update that reports a token's deletion also ends the access that the token granted.
+//! change, except that CRLs and the revoked leaves can be sent as deltas. The update that reports a token's deletion
+//! also ends the access that the token granted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,13 +9,14 @@ use carrack_authority::{
     acl::token::secret_digest,
     agent::{Agent, ProvenPod},
     id::{Digest, FeatureLevel, Revision},
-    levels::{CATALOG, HEARTBEAT_TIME, LOADED_TRUST},
+    levels::{CATALOG, HEARTBEAT_TIME, LIST_DELTAS, LOADED_TRUST},
     spiffe::Name,
 };
 use carrack_base::log;
 use carrack_proto::{
     agent::{FollowRequest, FollowResponse, Heartbeat, Nothing, Subscribe, follow_request, follow_response, subscribe},
     convert::party::loaded_trust_from_wire,
+    lists::ListFormat,
 };
 use carrack_server::{
     agent_feed::{
@@ -41,6 +43,8 @@ use super::{
     large_updates::{EndpointTurn, LargeUpdates},
     pod_restrictions::PodQuotas,
     readable_topics::{PermissionCheck, ProtectedTopic, ReadableTopics},
+    response_body::StreamMessage,
+    revoked_leaves::RevokedCursor,
     token_lookups::{FinishedLookup, TokenLookups},
 };
 
@@ -105,12 +109,14 @@ impl AgentStream {
     pub(super) fn run(
         self,
         mut requests: Streaming<FollowRequest>,
-    ) -> impl Stream<Item = Result<FollowResponse, Status>> + Send + 'static {
+    ) -> impl Stream<Item = Result<StreamMessage, Status>> + Send + 'static {
         stream! {
             let mut shared_messages = self.context.shared_messages.clone();
             let mut stopped = self.context.stopped.clone();
             let mut bundle = BundleSubscription::default();
             let mut crls = CrlCursor::default();
+            let mut revoked = RevokedCursor::default();
+            let mut wants_deltas = false;
             let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
             let mut subscriptions = self.context.topics.register_stream();
             subscriptions.set_pod(self.pod.clone());
@@ -166,21 +172,25 @@ impl AgentStream {
                             }
                             shared_messages.mark_changed();
                         }
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::WantsDeltas(Nothing {})) })) => {
+                            wants_deltas = true;
+                        }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Leave(number)) })) => {
                             bundle.unsubscribe(number);
+                            revoked.unsubscribe(number);
                             lookups.cancel(number);
                             if number != AGENT_SUBSCRIPTION {
                                 subscriptions.unsubscribe(number);
                             }
                             readable.remove(number);
                             for response in self.cancel_unauthorized(&mut readable, number, &mut subscriptions) {
-                                yield Ok(response);
+                                yield Ok(response.into());
                             }
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Subscribe(subscribe)) })) => {
                             let stream_state = (&mut bundle, &mut subscriptions, &mut lookups, &mut readable);
                             match self.subscribe(stream_state, &mut shared_messages, subscribe) {
-                                Ok(Some(response)) => yield Ok(response),
+                                Ok(Some(response)) => yield Ok(response.into()),
                                 Ok(None) => {}
                                 Err(status) => {
                                     yield Err(status);
@@ -190,11 +200,17 @@ impl AgentStream {
                         }
                     },
                     (number, value) = subscriptions.changed() => {
-                        if number != AGENT_SUBSCRIPTION {
+                        if let Some(list) = &value.list {
+                            let message = revoked.next(number, list, self.list_format(wants_deltas));
+                            // A blocked stream must not keep every form of an outdated list in memory.
+                            drop(value);
+                            self.large_updates.wait_for_turn(message.update_bytes()).await;
+                            yield Ok(message);
+                        } else if number != AGENT_SUBSCRIPTION {
                             self.large_updates.wait_for_turn(value.update.encoded_len()).await;
-                            yield Ok(response(number, &value));
+                            yield Ok(response(number, &value).into());
                             for response in self.cancel_unauthorized(&mut readable, number, &mut subscriptions) {
-                                yield Ok(response);
+                                yield Ok(response.into());
                             }
                         } else if value.is_terminal() {
                             yield Err(Status::permission_denied(NOT_AN_AGENT));
@@ -203,11 +219,11 @@ impl AgentStream {
                     }
                     () = async { endpoint_turn.wait(&self.large_updates, catalog_updates.next_size().await).await } => {
                         if let Some((number, value)) = catalog_updates.take() {
-                            yield Ok(response(number, &value));
+                            yield Ok(response(number, &value).into());
                         }
                     }
                     looked_up = lookups.next() => {
-                        yield Ok(self.finish_lookup(&mut subscriptions, looked_up));
+                        yield Ok(self.finish_lookup(&mut subscriptions, looked_up).into());
                     }
                     // An error means that the server was dropped, which also ends the stream.
                     changed = shared_messages.changed() => {
@@ -221,12 +237,11 @@ impl AgentStream {
                         }
 
                         if let Some(response) = bundle.next(&shared) {
-                            yield Ok(response);
+                            yield Ok(response.into());
                         }
-                        for response in crls.next(&shared) {
-                            let bytes = response.update.as_ref().map_or(0, UpdatePayload::encoded_len);
-                            self.large_updates.wait_for_turn(bytes).await;
-                            yield Ok(response);
+                        for message in crls.next(&shared, self.list_format(wants_deltas)) {
+                            self.large_updates.wait_for_turn(message.update_bytes()).await;
+                            yield Ok(message);
                         }
                     }
                     () = sleep_until(next_heartbeat) => {
@@ -241,7 +256,7 @@ impl AgentStream {
                         }
 
                         next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
-                        yield Ok(self.heartbeat());
+                        yield Ok(self.heartbeat().into());
                     }
                     () = wait_for_stop(&mut stopped) => {
                         yield Err(Status::unavailable("this server is shutting down"));
@@ -313,9 +328,17 @@ impl AgentStream {
                 Ok(Some(self.subscribe_to_topic(subscriptions, number, Topic::Query(query))))
             }
             Some(subscribe::What::Revoked(Nothing {})) => {
-                Ok(Some(self.subscribe_to_topic(subscriptions, number, Topic::Revoked)))
+                let refusal = subscriptions.subscribe_to_revoked(number).err();
+                Ok(refusal.map(|error| self.unavailable(number, error.to_string())))
             }
         }
+    }
+
+    /// Reads the feature level for each update, because it can rise while the stream is open.
+    fn list_format(&self, wants_deltas: bool) -> ListFormat {
+        let is_supported =
+            self.reads >= LIST_DELTAS && self.context.replica.state().state.cluster().supports(LIST_DELTAS);
+        if wants_deltas && is_supported { ListFormat::Deltas } else { ListFormat::Plain }
     }
 
     fn supports_catalog(&self) -> bool {

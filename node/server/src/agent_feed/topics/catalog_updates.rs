@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn lists_take_turns_after_all_other_topics() {
-        let value = Arc::new(TopicValue { revision: 1, update: Update::Endpoints(Vec::new().into()) });
+        let value = Arc::new(TopicValue::new(1, Update::Endpoints(Vec::new().into()), None));
         let mut updates = CatalogUpdates::new(Arc::default(), Arc::default());
 
         updates.catalog_topics.notify(2, value.clone());

@@ -134,6 +134,16 @@ impl Subscriptions {
         Ok(value)
     }
 
+    /// Subscribes to the revoked leaves. [`Self::changed`] also returns their current value, so that a stream queues it
+    /// like any other large update.
+    pub fn subscribe_to_revoked(&mut self, number: u32) -> Result<(), SubscriptionLimitError> {
+        let value = self.subscribe(number, Topic::Revoked)?;
+
+        // A newer value may already be pending.
+        self.notifier.lock().entry(number).or_insert(value);
+        Ok(())
+    }
+
     fn check_limits(&self, registry: &TopicRegistry, topic: &Topic) -> Result<(), SubscriptionLimitError> {
         if topic.is_catalog() {
             return self.check_catalog_limits(registry);
