@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::{COMPLETES, Outcome, STEP_TIMEOUT, ScriptedOperator, state_of};
 use crate::{
     client::ApiResponse,
-    invariants::{revocation::agents_list_revoked_leaves, takeover::Subject},
+    invariants::{revocation::agents_list_revoked_leaves, takeover::Subject, waits::program_model::CertificateChain},
+    workloads::PendingLeafRequest,
     world::datacenter_name,
 };
 
@@ -79,18 +80,23 @@ impl ScriptedOperator {
     /// Issues and revokes leaves in the primary, and waits until the connected agents list each of them.
     pub(super) async fn revoke_new_leaves(&mut self) -> Outcome {
         for _ in 0..NEW_LEAVES_REVOKED {
-            let path = format!("/v1/agent/connect/ca/leaf/stolen-{}", self.shared.clock.micros());
-            let response = self.request(self.primary, "GET", &path, None).await?;
-
-            let chain = pem::decode_certificates(response["CertPEM"].as_str().unwrap_or_default());
-            let chain = chain.expect("the server returned a chain that is not valid PEM");
-            let leaf = CertificateFacts::read(chain[0].as_bytes()).expect("the server returned an unreadable leaf");
-
+            let leaf = self.issue_leaf_to_revoke(self.primary).await?;
             self.withdraw(self.primary, Subject::Leaf(leaf.serial, leaf.not_after)).await?;
             self.wait(agents_list_revoked_leaves::NAME, agents_list_revoked_leaves::check).await?;
             self.pause(2).await;
         }
         Ok(())
+    }
+
+    pub(super) async fn issue_leaf_to_revoke(&mut self, datacenter: usize) -> Outcome<CertificateChain> {
+        let csr = PendingLeafRequest::with_numbered_key(&self.shared, datacenter, "stolen", 0).csr();
+        let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)});
+        let response = self.request(datacenter, "PUT", "/v1/carrack/sign", Some(body)).await?;
+
+        let decode = |field: &str| {
+            pem::decode_certificates(response[field].as_str().unwrap_or_default()).expect("the response is not PEM")
+        };
+        Ok(CertificateChain::new(decode("CertPEM").remove(0), decode("ChainPEM")))
     }
 
     pub(super) async fn create_token(&mut self, primary: usize) -> Outcome<Subject> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{id::KeyId, x509::pem};
+use carrack_authority::id::KeyId;
 use carrack_client::ca::CaStatus;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
@@ -15,15 +15,11 @@ use crate::{
     invariants::{
         revocation::{programs_drop_revoked_roots, revoked_server_cannot_fence::StolenConnection},
         takeover::Subject,
-        waits::{
-            harm_is_reported, issuance_survives_absence,
-            program_model::{CertificateChain, Program},
-            waits_end,
-        },
+        waits::{harm_is_reported, issuance_survives_absence, program_model::Program, waits_end},
     },
     scenario::absences::TrustChange,
     workloads::{
-        PendingLeafRequest, RESPONSE_TIMEOUT,
+        RESPONSE_TIMEOUT,
         agent::file_program,
         operator::scripted::{Outcome, ScriptedOperator, checks::has_problem, state_of},
     },
@@ -113,15 +109,7 @@ impl ScriptedOperator {
     }
 
     async fn revoke_new_leaf(&mut self) -> Outcome {
-        let csr = PendingLeafRequest::with_numbered_key(&self.shared, PRIMARY, "stolen", 0).csr();
-        let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)});
-        let response = self.request(PRIMARY, "PUT", "/v1/carrack/sign", Some(body)).await?;
-
-        let decode = |field: &str| {
-            pem::decode_certificates(response[field].as_str().unwrap_or_default()).expect("the response is not PEM")
-        };
-        let chain = CertificateChain::new(decode("CertPEM").remove(0), decode("ChainPEM"));
-
+        let chain = self.issue_leaf_to_revoke(PRIMARY).await?;
         self.withdraw(PRIMARY, Subject::Leaf(chain.serial, chain.not_after)).await?;
         self.shared.workload_record().programs.revoked_leaves.push(chain);
         Ok(())
