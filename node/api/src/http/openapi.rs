@@ -135,7 +135,10 @@ impl Generators {
         }
 
         described["x-carrack-permissions"] = json!(route.permissions());
-        described["x-carrack-forwarded-to-primary"] = route.falls_back_to_primary.into();
+
+        // A client cannot rely on a forwarded logout, because a secondary forwards only that of a person.
+        let is_forwarded = route.falls_back_to_primary && route.path != endpoints::LOG_OUT.operation.path;
+        described["x-carrack-forwarded-to-primary"] = is_forwarded.into();
         described
     }
 
