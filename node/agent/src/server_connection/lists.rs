@@ -66,7 +66,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns the status that ends the stream. If it stayed open, the agent would acknowledge an incomplete set.
+    /// Returns the status that closes the stream. If it stayed open, the agent would acknowledge an incomplete set.
     fn fall_back(&self, error: &ListError) -> Status {
         log::warn!(server = self.server, %error, "cannot rebuild a revocation list; reconnecting to request complete lists");
         self.link.metrics.count_list_delta(DeltaOutcome::Mismatch);

@@ -33,7 +33,7 @@ const NEXT_PAGE_BYTES_MAX: usize = 512;
 const PROVIDER_ERROR_CHARACTERS_MAX: usize = 300;
 
 pub(crate) async fn start(ui: &Ui, request: &BrowserRequest) -> Response {
-    // A provider with an open session asks no questions, so a link on another site could replace the user's session.
+    // A provider with an open session shows no prompt, so a link on another site could replace the user's session.
     if matches!(request.header("sec-fetch-site"), Some("cross-site" | "same-site")) {
         return Redirect::to(&url(FORM, [("next", request.field("next"))])).into_response();
     }
