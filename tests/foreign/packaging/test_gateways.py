@@ -12,7 +12,7 @@ import socket
 import sys
 import threading
 import time
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 
 from guest import CACHE, CLONE_NEWNET, start
@@ -25,10 +25,10 @@ HOSTS = {"server": 1, "services": 2, "a": 3, "b": 4}
 ONLY_DC2, FAILOVER = (9001, 9002), (9003, 9004)
 APPLICATION = """import http.server, sys
 class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.wfile.write(b"HTTP/1.1 200 OK\\r\\ncontent-length: 2\\r\\n\\r\\n+")
+        self.rfile.read()
     def do_GET(self):
-        if self.path == "/stream":
-            self.wfile.write(b"+")
-            self.rfile.read()
         self.wfile.write(b"HTTP/1.1 200 OK\\r\\nconnection: close\\r\\ncontent-length: 3\\r\\n\\r\\n" + sys.argv[1].encode())
 http.server.ThreadingHTTPServer(("127.0.0.1", 8080), Handler).serve_forever()"""
 
@@ -180,8 +180,11 @@ with load(FAILOVER, {"dc1", "dc2"}):
 
 print("drop the packets of a connection with data in flight")
 with socket.create_connection(("127.0.0.1", ONLY_DC2[0]), timeout=180) as client:
-    client.sendall(b"GET /stream HTTP/1.1\r\n\r\n")
-    assert client.recv(1) == b"+"
+    # The gateway may choose Envoy, so both directions must be valid HTTP. Neither body is ever completed.
+    client.sendall(b"POST / HTTP/1.1\r\nhost: web\r\ncontent-length: 100\r\n\r\n")
+    response = HTTPResponse(client)
+    response.begin()
+    assert response.read(1) == b"+", response.status
 
     set_wan_link("a2", "nomaster")
     client.sendall(b"never acknowledged")
