@@ -23,8 +23,10 @@ use crate::{
     reconciler::{PROPOSE_TIMEOUT, StepError},
 };
 
-/// Debounce interval. Agents adopt a new bundle at about the same time, so their updates are handled in one check.
-const DEBOUNCE: Duration = Duration::from_millis(20);
+/// Agents join, or adopt a new bundle, at about the same time, so their updates are handled in one check.
+const DEBOUNCE_MIN: Duration = Duration::from_millis(20);
+/// A check reads every agent of this server, so a larger fleet is checked less often: every 100 ms for 10,000 agents.
+const DEBOUNCE_PER_AGENT: Duration = Duration::from_micros(10);
 /// Delay before retrying a failed acknowledgement.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which a restarted server queries the other servers about the agents that have not reconnected to it.
@@ -186,19 +188,24 @@ fn is_dismissed(state: &State, agent: &Name) -> bool {
 
 async fn wait_for_change(context: &ServerContext, state: State, wait: Duration) {
     let deadline = Instant::now() + wait;
+    let agent_count = u32::try_from(state.cluster().agent_count()).unwrap_or(u32::MAX);
+    let debounce = DEBOUNCE_MIN.max(DEBOUNCE_PER_AGENT * agent_count);
+
     let changes = WATCHED.iter().map(|key| {
         let after = state.modified(key);
         async move {
             if context.replica.wait_for(*key, after, deadline).await.is_err() {
                 // The limit on watchers has been reached, so fall back to the deadline.
                 sleep_until(deadline).await;
+            } else if *key == WatchKey::Agents {
+                sleep(debounce).await;
             }
         }
         .boxed()
     });
     let agents = async {
         context.agents.changed().await;
-        sleep(DEBOUNCE).await;
+        sleep(debounce).await;
     };
 
     let changed = select_all(changes.chain([agents.boxed(), sleep_until(deadline).boxed()]));
