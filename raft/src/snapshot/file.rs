@@ -326,6 +326,11 @@ impl Reader {
 /// `State::apply` never creates a record above that level. If it did, the higher schema version would give older
 /// servers a clear error, and newer servers could continue.
 fn schema_for_records(records: &[StateRecord], level: FeatureLevel) -> Schema {
+    // No record can exceed the highest level, so the scan of every field would find nothing.
+    if level == FeatureLevel::SUPPORTED {
+        return Schema::for_level(level);
+    }
+
     let needs = records.iter().map(StateRecord::level).max().unwrap_or(level);
     if needs > level {
         tracing::error!(%needs, %level, "a snapshot contains a record that requires a higher feature level than the \
