@@ -48,6 +48,15 @@ fn a_server_that_joins_later_finishes_a_sign_in_and_no_secret_is_exposed() {
     expect_no_secret(&mut fixture, &[displayed.to_string(), refusal.body, listed.to_string(), printed]);
 }
 
+#[test]
+fn revoking_a_server_names_the_client_secret_that_it_could_read() {
+    let mut fixture = Fixture::start();
+    fixture.cluster.add("stolen");
+
+    let revoked = fixture.cluster.carrack(&["ca", "revoke", "--server", "stolen"]);
+    assert!(revoked.errors.contains("the client secret of auth method `sso`"), "{}", revoked.errors);
+}
+
 /// Returns the secret of a new token with `acl:read`.
 fn create_acl_reader(fixture: &Fixture) -> String {
     put(&fixture.admin(), "/v1/acl/policy", &json!({ "Name": "reader", "Rules": r#"acl = "read""# }));

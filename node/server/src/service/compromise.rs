@@ -20,7 +20,7 @@ use carrack_client::ca::{ServerRevocationRequest, ServerRevocationResponse};
 use carrack_ports::error_chain::format_chain;
 
 use self::exposure::company_root_warning;
-use super::crl::emergency_warning;
+use super::{crl::emergency_warning, login::method_secret::MethodSecret};
 use crate::{
     leader::compromise::compromise_rotation,
     monitoring::alerts::remote_removal_advice,
@@ -114,8 +114,10 @@ pub async fn revoke_server(
 
     let credentials_warning = provider_credentials::warning(&after.state, node).filter(|_| other.is_none());
     let had_provider_credentials = credentials_warning.is_some();
-    let warnings = [company_root_warning(state), emergency_warning(state, session.now())];
-    let warnings = warnings.into_iter().flatten().filter(|_| is_exposed).chain(credentials_warning).collect();
+    let secrets_warning = method_secrets_warning(state).filter(|_| other.is_none());
+    let root_warnings = [company_root_warning(state), emergency_warning(state, session.now())];
+    let root_warnings = root_warnings.into_iter().flatten().filter(|_| is_exposed);
+    let warnings = root_warnings.chain(credentials_warning).chain(secrets_warning).collect();
 
     Ok(ServerRevocationResponse {
         node: node.0,
@@ -125,6 +127,16 @@ pub async fn revoke_server(
         waits,
         warnings,
         had_provider_credentials,
+    })
+}
+
+/// Names the stored secrets of this datacenter's auth methods, which each of its servers can decrypt.
+fn method_secrets_warning(state: &State) -> Option<String> {
+    let describe = |secret: MethodSecret| format!("the {} of auth method `{}`", secret.noun(), secret.method.name);
+    let secrets: Vec<_> = MethodSecret::all(state).map(describe).collect();
+
+    (!secrets.is_empty()).then(|| {
+        format!("the server may have read these secrets, so replace them once it is removed: {}", secrets.join(", "))
     })
 }
 
