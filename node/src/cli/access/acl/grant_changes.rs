@@ -1,6 +1,6 @@
 //! The flags with which `acl token update` and `acl role update` change policies, roles and identities.
 
-use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_authority::{redacted::Redacted, spiffe::DEFAULT_NAMESPACE};
 use carrack_client::acl::{IdentityFields, Link, NodeIdentityEntry, ServiceIdentityEntry, TenancyFields};
 use clap::Args;
 
@@ -193,7 +193,8 @@ pub(crate) fn note_removed<G: Grant>(kind: &str, before: &[G], after: &[G], outp
     let remaining: Vec<_> = after.iter().map(G::flag_value).collect();
 
     for value in before.iter().map(G::flag_value).filter(|value| !remaining.contains(value)) {
-        output.note(&format!("removed the {kind} `{value}`"));
+        // The entry may be a secret that was pasted in place of a name.
+        output.note(&format!("removed the {kind} `{}`", Redacted::new(&value)));
     }
 }
 
