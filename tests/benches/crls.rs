@@ -32,6 +32,9 @@ use crate::{
 
 /// The number of timed revocations for each CRL size. The last one brings the CRL to that size.
 const SAMPLES: usize = 5;
+/// The size of the bulk revocations that fill the CRL. All agents share one kernel, whose TCP memory cannot hold a full
+/// list for each of them. It would drop packets until streams close.
+const ENTRIES_PER_STEP: usize = 1000;
 /// The pause before a timed revocation, because an issuer signs at most one CRL per second.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The resolution of the time until all acknowledgements are recorded.
@@ -104,19 +107,22 @@ struct Bench {
 }
 
 impl Bench {
-    /// Issues and revokes `count` certificates, and waits until every agent has acknowledged the CRL.
     fn add_entries(&self, count: usize) -> anyhow::Result<()> {
-        if count == 0 {
-            return Ok(());
+        for added in (0..count).step_by(ENTRIES_PER_STEP) {
+            self.revoke_in_bulk(ENTRIES_PER_STEP.min(count - added))?;
         }
+        Ok(())
+    }
 
+    /// Issues and revokes `count` certificates, and waits until every agent has acknowledged the CRL.
+    fn revoke_in_bulk(&self, count: usize) -> anyhow::Result<()> {
         let token = put(&self.operator, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }))?;
         let holder = self.operator.with_token(&text(&token, "/SecretID")?);
         let accessor = text(&token, "/AccessorID")?;
         let serials = stream::iter(0..count).map(|_| issue(&holder)).buffer_unordered(CLIENTS);
         runtime().block_on(serials.try_collect::<Vec<_>>())?;
 
-        let revoked = self.cluster.carrack(&["leaf", "revoke", "--accessor", &accessor, "--watch", "--timeout", "5m"]);
+        let revoked = self.cluster.carrack(&["leaf", "revoke", "--accessor", &accessor, "--watch", "--timeout", "2m"]);
         ensure!(revoked.code == Some(0), "cannot revoke {count} certificates: {}", revoked.errors);
         Ok(())
     }
@@ -181,6 +187,8 @@ impl Bench {
             if status.as_ref().is_ok_and(|status| status["Enforcing"] == self.agents) {
                 return Ok(());
             }
+
+            self.tracker.check()?;
             ensure!(Instant::now() < deadline, "timed out waiting for the acknowledgements: {status:?}");
             thread::sleep(POLL_INTERVAL);
         }

@@ -139,7 +139,8 @@ impl StreamTracker {
         self.changed.notify_one();
     }
 
-    fn check(&self) -> anyhow::Result<()> {
+    /// Fails if any stream has closed.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
         let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         ended
             .first()
@@ -213,7 +214,7 @@ async fn run(
     let mut list_receiver = None;
     if tracker.wants_crls {
         // An older server ignores this request, and sends complete lists.
-        send(&requests, Payload::WantsDeltas(Nothing {})).await?;
+        send(&requests, Payload::WantsDeltas(Nothing {})).await;
         list_receiver = tracker.lists.assign_receiver();
     }
 
@@ -225,11 +226,11 @@ async fn run(
     for (number, what) in (BUNDLE..).zip(subscriptions) {
         let by = if matches!(what, What::Endpoints(_)) { TOKEN } else { 0 };
         missing.insert(number);
-        send(&requests, Payload::Subscribe(Subscribe { number, what: Some(what), by })).await?;
+        send(&requests, Payload::Subscribe(Subscribe { number, what: Some(what), by })).await;
     }
     if let Some(subscriber) = &subscriber {
         subscriber.set_expiry(SystemClock.now().plus(SUBSCRIBER_TTL));
-        send(&requests, Payload::WantsCrls(Nothing {})).await?;
+        send(&requests, Payload::WantsCrls(Nothing {})).await;
     }
 
     let mut trust = None;
@@ -240,13 +241,13 @@ async fn run(
             Update::Bundle(bundle) => {
                 let roots = bundle_from_wire(bundle.clone())?.roots.iter().map(|root| root.material.id).collect();
                 trust = Some(loaded_trust_to_wire(&LoadedTrust::from_roots(roots)));
-                send(&requests, Payload::HasBundle(revision)).await?;
+                send(&requests, Payload::HasBundle(revision)).await;
             }
             _ => {}
         }
         // Heartbeats arrive slightly more often than a real agent repeats its report.
         if let (Update::Bundle(_) | Update::Alive(_), Some(trust)) = (&update, &trust) {
-            send(&requests, Payload::LoadedTrust(trust.clone())).await?;
+            send(&requests, Payload::LoadedTrust(trust.clone())).await;
         }
 
         if let Some(list_receiver) = &mut list_receiver {
@@ -270,6 +271,7 @@ async fn next(responses: &mut Streaming<FollowResponse>) -> anyhow::Result<Optio
     Ok(responses.message().await?)
 }
 
-async fn send(requests: &mpsc::Sender<FollowRequest>, payload: Payload) -> anyhow::Result<()> {
-    requests.send(FollowRequest { payload: Some(payload) }).await.context("cannot send a request: the stream is closed")
+async fn send(requests: &mpsc::Sender<FollowRequest>, payload: Payload) {
+    // This fails only on a closed stream, whose last response has the reason.
+    let _ = requests.send(FollowRequest { payload: Some(payload) }).await;
 }
