@@ -75,13 +75,10 @@ impl Clients {
         shell.expect("cat lb/lb.pem lb/lb.key > lb.pem");
         let address = shell.host.address;
         let ca = cluster.any().data_directory().join("server-ca.pem");
+
+        // A refused connection is retried on the next server. Health checks would time out on a busy machine.
         let backends = cluster.servers.iter().map(|server| {
-            format!(
-                "server {} {} ssl verify required ca-file {} check inter 500 fall 1\n",
-                server.name,
-                server.https,
-                ca.display()
-            )
+            format!("server {} {} ssl verify required ca-file {}\n", server.name, server.https, ca.display())
         });
         shell.write(
             "haproxy.cfg",
