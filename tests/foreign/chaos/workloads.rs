@@ -25,8 +25,9 @@ use serde_json::{Value, json};
 use super::faults::Random;
 use crate::rotation_under_load::root_of;
 
-/// The service whose certificates are revoked.
-pub(super) const SERVICE: &str = "revoked";
+/// The number of services whose certificates are revoked in turn. Each must get fewer than 50 certificates in 10
+/// minutes, or the status reports `renewal_loop`.
+const SERVICES: usize = 64;
 const PAUSE: Duration = Duration::from_millis(500);
 const UNOPTIMIZED_PAUSE: Duration = Duration::from_secs(3);
 const ROTATION_PAUSE: Duration = Duration::from_secs(3);
@@ -119,8 +120,8 @@ struct History {
 }
 
 pub(super) struct Workloads {
-    /// The servers of each datacenter, and a CSR for it.
-    datacenters: Vec<(Vec<Http>, String)>,
+    /// The servers of each datacenter, and a CSR for each of its services.
+    datacenters: Vec<(Vec<Http>, Vec<String>)>,
     verifiers: Vec<Verifier>,
     history: Mutex<History>,
     is_stopping: AtomicBool,
@@ -146,7 +147,7 @@ impl Workloads {
             cluster.servers.iter().map(|server| server.client().with_token(&cluster.token)).collect()
         };
         Self {
-            datacenters: datacenters.iter().map(|cluster| (clients(cluster), load::csr(cluster, SERVICE))).collect(),
+            datacenters: datacenters.iter().map(|cluster| (clients(cluster), create_csrs(cluster))).collect(),
             verifiers: agents.into_iter().map(Verifier::Agent).chain(files.into_iter().map(Verifier::Files)).collect(),
             history: Mutex::default(),
             is_stopping: AtomicBool::new(false),
@@ -195,7 +196,8 @@ impl Workloads {
 
     /// Obtains a certificate, which no verifier may reject, and then revokes it.
     fn issue_and_revoke(&self, datacenter: usize, turn: usize) {
-        let request = json!({ "Csr": self.datacenters[datacenter].1 });
+        let (_, csrs) = &self.datacenters[datacenter];
+        let request = json!({ "Csr": csrs[turn % SERVICES] });
         let Some(response) = put(self.server(datacenter, turn), "/v1/carrack/sign", &request) else { return };
         let revocation = json!({ "SerialNumber": response["SerialNumber"] });
 
@@ -322,4 +324,8 @@ impl Workloads {
             destinations.len()
         )
     }
+}
+
+fn create_csrs(cluster: &Cluster) -> Vec<String> {
+    (0..SERVICES).map(|number| load::csr(cluster, &format!("revoked-{number}"))).collect()
 }
