@@ -12,6 +12,9 @@ CONFIG = """
 # As in Consul, an unknown datacenter is a 500.
 "query.dc" = "dc1"
 "query.wait" = "1ms"
+# As in Vault, these select the status of a health check. The caller could request a 500, or a 204 without a body.
+"query.activecode" = 200
+"query.sealedcode" = 503
 
 [checks]
 enabled = false
