@@ -12,6 +12,7 @@ mod grants;
 mod growth;
 mod handback;
 mod issuers;
+mod lagging_agents;
 mod levels;
 mod meshes;
 mod one_time_tokens;

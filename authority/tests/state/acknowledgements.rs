@@ -6,12 +6,20 @@ use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
     agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
-    plan::acknowledge::{AcknowledgeStep, AgentsView, LAG_AFTER, ObservedAgent, REPORT_EVERY, acknowledge},
+    plan::{
+        acknowledge::{AcknowledgeStep, AgentsView, LAG_AFTER, ObservedAgent, REPORT_EVERY, acknowledge},
+        rotate::blocking_waits,
+        waits::{Presence, WaitKind},
+    },
     root::Ca,
     state::StateRecord,
 };
 
-use crate::{agents::admit, world::*};
+use crate::{
+    agents::admit,
+    rotations::{done, prepare},
+    world::*,
+};
 
 const NODE: NodeId = NodeId(1);
 
@@ -126,4 +134,22 @@ fn server_acknowledges_immediately_but_reports_lagging_agents_after_a_delay() {
         panic!("expected a report")
     };
     assert_eq!((bundle, lagging.count, lagging.named.len()), (newest, 100, LAGGING_NAMED_MAX));
+}
+
+#[test]
+fn removed_agent_stops_lagging_before_its_server_reports_again() {
+    let mut state = issuing();
+    admit(&mut state, "n1");
+    admit(&mut state, "n2");
+    propose_ack(&mut state, NODE, Revision(0), lagging(&["n1", "n2"])).unwrap();
+
+    let expected = state.cluster().agent(&name("n1")).unwrap().modified;
+    done(&mut state, Command::RemoveAgent { node: name("n1"), expected });
+    prepare(&mut state);
+
+    let waits = blocking_waits(&state, state.now(), &Presence::default());
+    let receipt = waits.iter().find(|wait| wait.kind == WaitKind::RootReceipt).unwrap();
+    assert_eq!(receipt.parties.named, ["agent/n2"]);
+    assert_eq!(receipt.parties.count, 1);
+    assert_eq!(state.own_progress(|_| false).lagging, 1);
 }

@@ -196,12 +196,11 @@ impl<'a> Waits<'a> {
     }
 
     fn lagging_agents(&self, servers: &[&Arc<Member>]) -> PartyList {
-        let reports: Vec<_> =
-            servers.iter().filter_map(|server| self.state.roots().acknowledgement(server.node)).collect();
-        let names: BTreeSet<_> = reports.iter().flat_map(|report| &report.lagging.named).collect();
+        let reports: Vec<_> = servers.iter().map(|server| self.state.lagging_agents(server.node)).collect();
+        let names: BTreeSet<_> = reports.iter().flat_map(|report| &report.named).collect();
 
         // While every agent is awaited, all servers report the same missing agents.
-        let counts = reports.iter().map(|report| report.lagging.count);
+        let counts = reports.iter().map(|report| report.count);
         let count = if awaits_every_agent(self.state) { counts.max().unwrap_or_default() } else { counts.sum() };
 
         PartyList { count, ..PartyList::new(PartyKind::Agent, names.into_iter().cloned().map(PartyId::Agent)) }

@@ -50,8 +50,7 @@ impl State {
     pub fn own_progress(&self, is_absent: impl Fn(NodeId) -> bool) -> RotationProgress {
         let servers: Vec<NodeId> = self.cluster.members().map(|member| member.node).collect();
         let (absent, present): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
-        let lagging =
-            present.iter().filter_map(|node| self.roots.acknowledgement(*node)).map(|report| report.lagging.count);
+        let lagging = present.iter().map(|node| self.lagging_agents(*node).count);
 
         RotationProgress {
             activation: self.roots.mesh().activation,

@@ -79,14 +79,14 @@ pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
 fn bundle(state: &State) -> BundleStatus {
     let entry = |member: &std::sync::Arc<Member>| {
         let report = state.roots().acknowledgement(member.node);
+        let lagging = state.lagging_agents(member.node);
+
         BundleAcknowledgementEntry {
             node_name: member.name.to_string(),
             acknowledged: report.map(|report| report.bundle.0),
             acknowledged_at: report.map(|report| report.reported_at.to_string()),
-            lagging_count: report.map_or(0, |report| report.lagging.count),
-            lagging: report
-                .map(|report| report.lagging.named.iter().map(ToString::to_string).collect())
-                .unwrap_or_default(),
+            lagging_count: lagging.count,
+            lagging: lagging.named.iter().map(ToString::to_string).collect(),
         }
     };
 

@@ -342,9 +342,14 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
 
 /// Returns a problem if any of a server's agents still use an outdated trust bundle.
 fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Option<String> {
-    let report = state.roots().acknowledgement(member.node).filter(|report| report.lagging.count > 0)?;
-    let named: Vec<_> = report.lagging.named.iter().map(ToString::to_string).collect();
-    let more = report.lagging.count.saturating_sub(named.len() as u64);
+    let report = state.roots().acknowledgement(member.node)?;
+    let lagging = state.lagging_agents(member.node);
+    if lagging.count == 0 {
+        return None;
+    }
+
+    let named: Vec<_> = lagging.named.iter().map(ToString::to_string).collect();
+    let more = lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
 
     Some(format!(

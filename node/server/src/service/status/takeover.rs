@@ -62,8 +62,8 @@ fn can_reattach_without_token(state: &State) -> bool {
 
 /// Returns a problem if a rotation away from a lost key waits for agents.
 pub(super) fn missing_agents_problem(state: &State, now: Timestamp) -> Option<String> {
-    let reports = state.cluster().members().filter_map(|member| state.roots().acknowledgement(member.node));
-    let missing = &reports.max_by_key(|report| report.lagging.count).filter(|report| report.lagging.count > 0)?.lagging;
+    let reports = state.cluster().members().map(|member| state.lagging_agents(member.node));
+    let missing = reports.max_by_key(|report| report.count).filter(|report| report.count > 0)?;
     let more = missing.count.saturating_sub(missing.named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
 
