@@ -102,10 +102,7 @@ impl TakeoverRecord {
         let newer = self.seen_roots.iter().filter(|id| backup.roots().mesh().find(id).is_none());
         self.roots_after_backup = newer.copied().collect();
 
-        let was_activated = |id: &KeyId| {
-            let mut roots = self.states.values().filter_map(|state| state.roots().mesh().find(id));
-            roots.any(|root| root.phase != RootPhase::Prepared)
-        };
+        let was_activated = |id: &KeyId| self.states.values().any(|state| has_activated(state, id));
         self.forgotten_roots.extend(self.roots_after_backup.iter().filter(|id| !was_activated(id)));
     }
 
@@ -114,6 +111,11 @@ impl TakeoverRecord {
         let committed = self.withdrawals.iter().filter(|(_, datacenters)| !datacenters.is_empty());
         committed.map(|(subject, _)| subject.clone()).collect()
     }
+}
+
+/// Returns whether a root is in a datacenter's trust bundle, and is or was its active root.
+fn has_activated(state: &State, root: &KeyId) -> bool {
+    state.roots().mesh().find(root).is_some_and(|root| root.phase != RootPhase::Prepared)
 }
 
 #[derive(Default)]

@@ -8,7 +8,7 @@ use std::{
 use carrack_agent::state_cache::CachedBundle;
 use carrack_authority::{State, id::KeyId, key::Der, rotation::RotationCause, x509::CertificateFacts};
 
-use super::Subject;
+use super::{Subject, has_activated};
 use crate::{
     invariants::{
         rotation::every_live_leaf_verifies::{NAME, verify_twice},
@@ -79,6 +79,7 @@ impl Verifiers {
     fn check_certificates(&self, shared: &RunContext) -> Harms {
         let record = &shared.workload_record().takeover;
         let is_attached = |host: &String| !record.detached.contains(&shared.agents[host].datacenter);
+        let primary = record.states.get(&record.primary);
         let mut harms = Harms::new();
 
         for (holder, chain) in &record.certificates {
@@ -86,6 +87,10 @@ impl Verifiers {
             if self.banned_roots.contains(&root) || record.forgotten_roots.contains(&root) {
                 continue;
             }
+
+            // A detached datacenter can use a root that the primary has not activated. The primary cannot know which
+            // verifiers lack such a root, so it must report that datacenter instead.
+            let is_known_root = is_attached(holder) || primary.is_some_and(|state| has_activated(state, &root));
 
             for (host, verifier) in &self.agents {
                 let Some(bundle) = &verifier.bundle else { continue };
@@ -104,8 +109,7 @@ impl Verifiers {
                 if must_trust && is_running && is_attached(host) && is_attached(holder) {
                     shared.violate(NAME, text);
                 } else {
-                    // The primary does not know the roots of a detached datacenter, so it reports that datacenter.
-                    let party = if is_attached(holder) { host } else { holder };
+                    let party = if is_known_root { host } else { holder };
                     harms.insert((party.clone(), Harm::LacksRoot), text);
                 }
             }

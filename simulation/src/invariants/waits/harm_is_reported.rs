@@ -73,7 +73,7 @@ impl HarmRecord {
             *unreported_for += STATUS_INTERVAL;
             if *unreported_for > UNREPORTED_MAX {
                 let seconds = unreported_for.as_secs();
-                shared.violate(NAME, format!("{text}; the status has omitted that for {seconds} s: {problems:?}"));
+                shared.violate(NAME, format!("{text}; the status has omitted {host} for {seconds} s: {problems:?}"));
             }
         }
     }
