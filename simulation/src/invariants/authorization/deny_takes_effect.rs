@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use carrack_authority::{Command, State, acl::AccessorId, id::Serial, time::Timestamp};
+use carrack_authority::{State, acl::AccessorId, id::Serial, time::Timestamp};
 
 use crate::{
     invariants::{
@@ -34,6 +34,7 @@ const HISTORY_MICROS: u64 = 60_000_000;
 const EXPIRY_MARGIN: std::time::Duration = std::time::Duration::from_secs(7200);
 
 /// The part of a server's applied state that determines which connections and tokens are allowed.
+#[derive(PartialEq)]
 struct AuthorizationState {
     decisions: IntentionModel,
     revoked: BTreeMap<Serial, Timestamp>,
@@ -51,9 +52,7 @@ pub(crate) struct DenyTakesEffect {
 
 impl Invariant for DenyTakesEffect {
     fn on_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        if applied.commands.proposals.iter().any(|proposal| affects_authorization(&proposal.command)) {
-            self.remember(context, &applied.host, &applied.after);
-        }
+        self.remember(context, &applied.host, &applied.after);
     }
 
     fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
@@ -88,10 +87,17 @@ impl Invariant for DenyTakesEffect {
 }
 
 impl DenyTakesEffect {
+    /// Records a server's state if it differs from the previous one. Any entry can change it, because tokens and
+    /// revocations expire with cluster time.
     fn remember(&mut self, context: &InvariantContext<'_>, host: &str, state: &State) {
-        let now = context.shared.clock.micros();
+        let current = AuthorizationState::from_state(state);
         let history = self.servers.entry(host.to_owned()).or_default();
-        history.push_back((now, AuthorizationState::from_state(state)));
+        if history.back().is_some_and(|(_, previous)| *previous == current) {
+            return;
+        }
+
+        let now = context.shared.clock.micros();
+        history.push_back((now, current));
 
         // Keep the newest state from before the history window, because it was still current when the window began.
         while history.get(1).is_some_and(|(at, _)| at + HISTORY_MICROS < now) {
@@ -196,28 +202,6 @@ fn reference_window(context: &InvariantContext<'_>, host: &str, requested_at: u6
     // this server.
     let is_first = agent.is_first_connection_since_wake() && requested_at >= agent.woke_at();
     is_first.then(|| (connection.server, from.max(connection.since.saturating_sub(PROMPT_MICROS))))
-}
-
-const fn affects_authorization(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::PutIntention { .. }
-            | Command::DeleteIntention { .. }
-            | Command::PutServiceIntentions { .. }
-            | Command::DeleteServiceIntentions { .. }
-            | Command::RevokeLeaf { .. }
-            | Command::RevokeLeaves(_)
-            | Command::RevokeDatacenter { .. }
-            | Command::RecordLogin(_)
-            | Command::RecordPodLogin(..)
-            | Command::RevokeIssuer { .. }
-            | Command::RevokeRoot { .. }
-            | Command::PutToken { .. }
-            | Command::PutLoginToken { .. }
-            | Command::BootstrapAcl { .. }
-            | Command::DeleteToken { .. }
-            | Command::ReplicateFromPrimary(_)
-    )
 }
 
 impl AuthorizationState {
