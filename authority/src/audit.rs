@@ -6,14 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Command, State,
-    acl::AccessorId,
-    acme::{AcmeCommand, AcmeExtension},
-    crl::CrlCommand,
+    access::{
+        acl::AccessorId,
+        acme::{AcmeCommand, AcmeExtension},
+    },
     federation::Change,
     id::{RequestId, Revision},
     levels::{AUDIT, AUDIT_ACTORS},
-    party::PartyCommand,
-    promotion::PromotionLimit,
+    recovery::promotion::PromotionLimit,
+    revocation::crl::CrlCommand,
+    roots::party::PartyCommand,
     spiffe::Name,
 };
 

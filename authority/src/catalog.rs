@@ -21,7 +21,7 @@ pub use self::{
     update::{InstanceChange, NodeResult, NodeUpdate},
     validation::{InvalidInstance, is_usable_address},
 };
-use crate::{acl::Authorizer, spiffe::Name};
+use crate::{access::acl::Authorizer, spiffe::Name};
 
 /// Maximum encoded size of an instance, including its checks.
 pub const INSTANCE_BYTES_MAX: usize = 4 * 1024;

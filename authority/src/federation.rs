@@ -20,22 +20,26 @@ pub use self::{
     servers::{KnownServers, NEW_SERVERS_PER_REPORT_MAX},
 };
 use crate::{
-    acl::{AccessorId, Policy, PolicyId, Role, Token},
-    ca_config::{CaConfig, LeafLifetimes},
-    exposure::Withdrawals,
+    access::{
+        acl::{AccessorId, Policy, PolicyId, Role, Token},
+        intention::{Intention, IntentionKey},
+    },
+    cluster::member::MEMBERS_MAX,
     id::{Digest, KeyId, NodeId, Revision},
-    intention::{Intention, IntentionKey},
+    issuance::{
+        service_names::{AssignedNames, ServiceNames},
+        trust::{FederatedBundle, JwtKey},
+    },
     key::Der,
-    member::MEMBERS_MAX,
-    mesh::LinkerdAnchors,
-    revocation::{Revocation, RevokedIssuer},
-    root::Root,
-    rotation::TaintedRoot,
-    service_names::{AssignedNames, ServiceNames},
+    revocation::{Revocation, RevokedIssuer, exposure::Withdrawals, tombstone::Tombstone},
+    roots::{
+        ca_config::{CaConfig, LeafLifetimes},
+        mesh::LinkerdAnchors,
+        root::Root,
+        rotation::TaintedRoot,
+    },
     spiffe::{Name, TrustDomain},
     time::Timestamp,
-    tombstone::Tombstone,
-    trust::{FederatedBundle, JwtKey},
 };
 
 /// Maximum number of other datacenters. Each of their servers may hold a connection to each local server.

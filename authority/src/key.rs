@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{Digest, KeyId},
-    redacted::Redacted,
+    text::redacted::Redacted,
 };
 
 /// The key types that this CA generates and certifies.

@@ -16,9 +16,9 @@ mod nested;
 pub mod readers;
 
 use crate::{
+    access::login::OIDC,
     command::Command,
     id::FeatureLevel,
-    login::OIDC,
     outcome::{Outcome, Rejection, WatchKey},
     state::StateRecord,
 };

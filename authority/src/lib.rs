@@ -13,64 +13,38 @@
 //! # Where to start reading
 //!
 //! - [`command`] lists every possible change, and [`state`] applies them.
-//! - [`root`], [`issuer`] and [`leaf`] are the three tiers of certificates. [`issuance`] records every leaf.
-//! - [`acl`] evaluates the permissions of tokens, and [`intention`] authorizes connections between services.
-//! - [`catalog`] has the registered instances of each service.
-//! - [`federation`] replicates the primary datacenter's tables to the secondaries.
+//! - The state has eight parts. The module with a part's name defines the records that the part stores:
+//!   - [`cluster`] has this datacenter's servers and agents.
+//!   - [`access`] evaluates the permissions of tokens, and authorizes connections between services.
+//!   - [`roots`] and [`issuance`] have the three tiers of certificates: roots, issuers and leaves.
+//!   - [`revocation`] has revocations, CRLs and tombstones.
+//!   - [`federation`] replicates the primary datacenter's tables to the secondaries.
+//!   - [`catalog`] has the registered instances of each service.
+//!   - [`recovery`] has the progress of takeovers, switchovers and restores.
 //! - [`levels`] has the compatibility rules. Read it before changing anything that is stored or sent.
 
-pub mod acl;
-pub mod acme;
-pub mod agent;
+pub mod access;
 pub mod audit;
 pub mod backoff;
-pub mod ca_config;
 pub mod capacity;
 pub mod catalog;
-pub mod clock;
+pub mod cluster;
 pub mod command;
-pub mod compromise;
-pub mod crl;
-pub mod duration;
-pub mod error_text;
-pub mod exposure;
-pub mod external_ca;
 pub mod federation;
-pub mod formation;
 pub mod id;
-pub mod import;
-pub mod intention;
 pub mod issuance;
-pub mod issuer;
-pub mod join_secret;
 pub mod key;
-pub mod leaf;
 pub mod levels;
-pub mod login;
-pub mod member;
-pub mod mesh;
 pub mod outcome;
 pub mod parameters;
-pub mod partners;
-pub mod party;
-pub mod pattern_hints;
 pub mod plan;
-pub mod promotion;
-pub mod redacted;
-pub mod restore;
+pub mod recovery;
 pub mod revocation;
-pub mod root;
-pub mod rotation;
-pub mod service_names;
+pub mod roots;
 pub mod spiffe;
-pub mod stable_text;
 pub mod state;
-pub mod switchover;
-pub mod takeover;
+pub mod text;
 pub mod time;
-pub mod tombstone;
-pub mod traffic;
-pub mod trust;
 pub mod x509;
 
 pub use command::{Command, Entry, Proposal};

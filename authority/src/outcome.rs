@@ -6,14 +6,17 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    acl::AccessorId,
-    ca_config::BadCaConfig,
+    access::{
+        acl::AccessorId,
+        intention::{DestinationKey, Party},
+    },
     catalog::NodeResult,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
-    intention::{DestinationKey, Party},
-    root::Ca,
+    roots::{ca_config::BadCaConfig, root::Ca},
     spiffe::Name,
-    stable_text::{BOOTSTRAP_NOT_ALLOWED, NOT_FOUND_SUFFIX, PERMISSION_DENIED, REVISION_CHANGED, REVISION_EXPECTED},
+    text::stable_text::{
+        BOOTSTRAP_NOT_ALLOWED, NOT_FOUND_SUFFIX, PERMISSION_DENIED, REVISION_CHANGED, REVISION_EXPECTED,
+    },
     time::Timestamp,
 };
 

@@ -20,8 +20,8 @@ pub struct Parameters {
     /// The number of changed records that the primary remembers for each replicated table. A secondary that misses more
     /// rereads the table.
     pub remembered_changes: usize,
-    /// How long expired records are kept after cluster time jumps by more than [`crate::clock::AHEAD_MAX`]. It gives a
-    /// time service or an operator time to correct the clocks.
+    /// How long expired records are kept after cluster time jumps by more than [`crate::cluster::clock::AHEAD_MAX`].
+    /// It gives a time service or an operator time to correct the clocks.
     pub clock_jump_grace: Duration,
     /// How long an agent counts as live after its stream closes. The agent keeps serving its last trust bundle
     /// meanwhile.

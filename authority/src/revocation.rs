@@ -1,5 +1,12 @@
 //! Revoked leaves (by serial number) and issuers (by key ID). `authorize` rejects them as soon as they are recorded,
 //! and until the certificate expires. Revocations apply in every datacenter.
+//!
+//! The submodules have the other records that `state/revocation` stores.
+
+pub mod compromise;
+pub mod crl;
+pub mod exposure;
+pub mod tombstone;
 
 use std::{ops::Bound, sync::Arc};
 

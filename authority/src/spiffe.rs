@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Deserializer, Serialize, de};
 pub use uri::SpiffeUri;
 
-use crate::redacted::Redacted;
+use crate::text::redacted::Redacted;
 
 /// Maximum length of a trust domain (SPIFFE-ID section 2.1).
 pub const TRUST_DOMAIN_BYTES_MAX: usize = 255;

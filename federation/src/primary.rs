@@ -8,9 +8,9 @@ use carrack_authority::{
     federation::{Change, Cursor, RemoteIssuer, Table, TableUpdate, next_update, table_keys},
     id::{FeatureLevel, Revision},
     key::Der,
-    root::RootPhase,
+    recovery::switchover::SwitchoverPhase,
+    roots::root::RootPhase,
     spiffe::Name,
-    switchover::SwitchoverPhase,
     x509::csr::{CsrLimits, VerifiedIssuerCsr},
 };
 use futures::Stream;
@@ -271,7 +271,7 @@ pub async fn sign_issuer(
         Ok(Outcome::Done) => Ok(signed.der),
         Ok(other) => Err(PrimaryError::Unavailable(format!(
             "unexpected result of recording an issuer: {}",
-            carrack_authority::error_text::variant_words(&other)
+            carrack_authority::text::error_text::variant_words(&other)
         ))),
         // Another server has concurrently signed an issuer for the same key.
         Err(Rejection::AlreadyExists { what }) => {

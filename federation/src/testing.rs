@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use carrack_authority::{
-    ca_config::CaConfig,
+    cluster::member::{Addresses, Member},
     command::Bootstrap,
     id::{FeatureLevel, KeyId, NodeId, Revision, StoreId},
     key::{Der, KeyKind},
-    member::{Addresses, Member},
-    root::NewRoot,
+    roots::{ca_config::CaConfig, root::NewRoot},
     spiffe::Name,
     time::Timestamp,
 };

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
-    formation::{Commitment, EmptyServer, FormationBlocker, FormationStep, Report, may_create_ca, plan},
+    cluster::formation::{Commitment, EmptyServer, FormationBlocker, FormationStep, Report, may_create_ca, plan},
     id::StoreId,
     spiffe::Name,
 };

@@ -11,7 +11,7 @@ pub mod year;
 
 use std::time::Duration;
 
-use carrack_authority::{ca_config::CaConfig, key::KeyKind};
+use carrack_authority::{key::KeyKind, roots::ca_config::CaConfig};
 use carrack_base::config::{RaftSettings, duration, key};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use std::{fs, thread, time::Duration};
 use anyhow::ensure;
 use carrack_authority::{
     Entry, State,
-    acme::{AcmeRecord, ORDER_TTL, ORDERS_PER_ACCOUNT_MAX},
+    access::acme::{AcmeRecord, ORDER_TTL, ORDERS_PER_ACCOUNT_MAX},
 };
 use carrack_server::backup::file::Backup;
 use carrack_tests::{

@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, hint::black_box, net::SocketAddr, time::Duratio
 
 use anyhow::{Context, ensure};
 use carrack_authority::{
-    id::{Revision, Serial},
-    intention::{
+    access::intention::{
         Action, AuthorizationContext, ClientId, Connection, DefaultPolicy, Effect, Intention, IntentionsBySource,
         Party, Source, authorize,
     },
+    id::{Revision, Serial},
     revocation::RevokedIssuers,
     spiffe::{Name, SpiffeId, TrustDomain},
     time::Timestamp,

@@ -15,7 +15,7 @@ use std::{
 use anyhow::Context;
 use carrack_authority::{
     id::{FeatureLevel, Revision},
-    party::LoadedTrust,
+    roots::party::LoadedTrust,
 };
 use carrack_base::{
     crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions, ReportError, SubscriberReport},

@@ -9,8 +9,8 @@ use aws_lc_rs::{
 };
 use carrack_authority::{
     id::Serial,
+    issuance::leaf::{LeafIssuer, LeafProfile},
     key::{Der, KeyKind, Signer},
-    leaf::{LeafIssuer, LeafProfile},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     time::Timestamp,
     x509::{

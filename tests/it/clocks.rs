@@ -5,12 +5,14 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command,
-    acl::{AccessorId, PolicyId, Token, token::secret_digest},
-    ca_config::CaConfig,
+    access::acl::{AccessorId, PolicyId, Token, token::secret_digest},
     id::Revision,
     issuance::HolderId,
     key::KeyKind,
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    roots::{
+        ca_config::CaConfig,
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::{CertificateFacts, RequestedName, build_csr},

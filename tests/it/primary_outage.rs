@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{federation::Table, issuer::IssuerPhase, time::Timestamp};
+use carrack_authority::{federation::Table, issuance::issuer::IssuerPhase, time::Timestamp};
 use carrack_startup::{Agent, AgentOptions, AgentPorts, StartMode};
 use carrack_tests::{
     http::{Http, HttpResponse},

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{acl::token::secret_digest, id::FeatureLevel, levels::readers::Reader};
+use carrack_authority::{access::acl::token::secret_digest, id::FeatureLevel, levels::readers::Reader};
 use carrack_server::federation::forwarding::{AttestedCaller, ForwardedRequest};
 use carrack_tests::{
     cluster::Cluster,

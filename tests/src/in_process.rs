@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{issuer::IssuerPhase, spiffe::Name, time::Timestamp};
+use carrack_authority::{issuance::issuer::IssuerPhase, spiffe::Name, time::Timestamp};
 use carrack_base::{
     config,
     config::{Config, Layers, LogFormat, LogSettings, Purpose},

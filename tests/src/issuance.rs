@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::Digest,
     issuance::{EMPTY_HEAD, Grant, Holder, HolderId, Issuance, link},
     spiffe::{Identity, SpiffeId},

@@ -10,9 +10,9 @@ use std::{
 
 use carrack_authority::{
     id::{NodeId, Revision, Serial},
+    issuance::leaf::{LeafIssuer, LeafProfile, NamesInUse},
     key::{Der, KeyKind, Signer},
-    leaf::{LeafIssuer, LeafProfile, NamesInUse},
-    root::{CrossCert, NewRoot, Root, RootPhase},
+    roots::root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     x509::{
         CertificateFacts, CsrLimits, RequestedName, SignedCertificate, VerifiedCsr, VerifiedIssuerCsr, build_csr, pem,

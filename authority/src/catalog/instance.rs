@@ -5,7 +5,7 @@ use std::{fmt, iter, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    acl::Authorizer,
+    access::acl::Authorizer,
     spiffe::{Name, service_name},
 };
 

@@ -4,10 +4,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    ca_config::CaConfig,
+    cluster::member::Member,
     id::FeatureLevel,
-    member::Member,
-    root::NewRoot,
+    roots::{ca_config::CaConfig, root::NewRoot},
     spiffe::{Name, TrustDomain},
 };
 

@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 
 use super::Command;
 use crate::{
-    acl::Token,
-    acme::AcmeCommand,
-    crl::CrlCommand,
-    issuance::Issuance,
-    service_names::NameAssignment,
-    switchover::SwitchoverCommand,
+    access::{acl::Token, acme::AcmeCommand},
+    issuance::{Issuance, service_names::NameAssignment},
+    recovery::switchover::SwitchoverCommand,
+    revocation::crl::CrlCommand,
     x509::leaf_name::{LeafName, leaf_names, only_dns_names},
 };
 

@@ -8,18 +8,24 @@ use uuid::Uuid;
 use super::{CaTable, Change, ChangeHistory, Cursor, Datacenter, EmergencyControls, KnownDatacenter, Page, Table};
 use crate::{
     State,
-    acl::{AccessorId, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token, token::NodeIdentity},
+    access::{
+        acl::{AccessorId, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token, token::NodeIdentity},
+        intention::{Intention, IntentionKey},
+    },
     id::Revision,
-    intention::{Intention, IntentionKey},
+    issuance::{
+        service_names::{AssignedNames, ServiceNamesKey},
+        trust::{FederatedBundle, JwtKey},
+    },
     outcome::WatchKey,
     parameters::Parameters,
-    revocation::{Revocation, RevocationKey},
-    root::{Ca, Root},
-    service_names::{AssignedNames, ServiceNamesKey},
+    revocation::{
+        Revocation, RevocationKey,
+        tombstone::{Tombstone, Withdrawn},
+    },
+    roots::root::{Ca, Root},
     spiffe::Name,
     time::Timestamp,
-    tombstone::{Tombstone, Withdrawn},
-    trust::{FederatedBundle, JwtKey},
 };
 
 /// Soft size limit of an update, which may be exceeded by one record. Each update is stored as one value in the

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    cluster::member::{FIRST_NODE_MAX, MEMBERS_MAX},
     id::NodeId,
-    member::{FIRST_NODE_MAX, MEMBERS_MAX},
     time::Timestamp,
 };
 

@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        acl::AccessorId,
+        access::acl::AccessorId,
         id::{KeyId, NodeId, Serial},
         issuance::Review,
         spiffe::Name,

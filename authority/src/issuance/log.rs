@@ -19,9 +19,9 @@ use super::{
     record::{Grant, Holder, Issuance, IssuanceRecord, RELEASED, ServedPod},
 };
 use crate::{
-    acl::namespace::NamespaceCounts,
+    access::acl::namespace::NamespaceCounts,
     id::{Digest, KeyId, Serial},
-    mesh::MeshKind,
+    roots::mesh::MeshKind,
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::leaf_name::LeafName,

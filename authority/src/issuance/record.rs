@@ -6,9 +6,9 @@ use std::{fmt, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::{Digest, KeyId, NodeId, Serial},
-    mesh::MeshKind,
+    roots::mesh::MeshKind,
     spiffe::{DEFAULT_NAMESPACE, Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };

@@ -10,12 +10,11 @@ use super::{
     SERVICE_NAMES, TOMBSTONES, TRUST, nested,
 };
 use crate::{
-    acl::{PolicyId, Token},
+    access::acl::{PolicyId, Token},
     federation::Change,
     id::{Digest, FeatureLevel},
-    service_names::ServiceNamesKey,
+    issuance::{service_names::ServiceNamesKey, trust::ReplicatedRecord},
     spiffe::Name,
-    trust::ReplicatedRecord,
 };
 
 /// A peer that receives this datacenter's tables but is not one of its servers.

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::{
     State,
-    agent::{LAGGING_NAMED_MAX, LaggingAgents},
+    cluster::agent::{LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
     levels::AGENT_BUNDLE_QUERIES,
-    root::RootPhase,
+    roots::root::RootPhase,
     spiffe::Name,
 };
 

@@ -3,14 +3,14 @@
 
 use crate::{
     State,
-    compromise::CompromisedServer,
-    exposure::RemovedDatacenter,
     id::{KeyId, NodeId, Revision},
-    issuer::IssuerPhase,
+    issuance::issuer::IssuerPhase,
     levels::EXPOSURE,
-    revocation::REVOKED_ISSUERS_MAX,
-    root::{Root, RootPhase},
-    rotation::RotationCause,
+    revocation::{REVOKED_ISSUERS_MAX, compromise::CompromisedServer, exposure::RemovedDatacenter},
+    roots::{
+        root::{Root, RootPhase},
+        rotation::RotationCause,
+    },
     spiffe::Name,
 };
 

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use super::{sign_crl::is_withdrawn, waits::Urgency};
 use crate::{
     State,
-    crl::{CrlGap, CrlReport, WITHDRAWN_SERIALS_MAX},
     federation::Table,
     id::{KeyId, NodeId, Revision},
-    issuer::{Issuer, IssuerPhase},
-    root::{Root, RootPhase},
-    rotation::CLOCK_SKEW,
+    issuance::issuer::{Issuer, IssuerPhase},
+    revocation::crl::{CrlGap, CrlReport, WITHDRAWN_SERIALS_MAX},
+    roots::{
+        root::{Root, RootPhase},
+        rotation::CLOCK_SKEW,
+    },
     time::Timestamp,
 };
 

@@ -4,7 +4,7 @@
 use crate::{
     State,
     id::{KeyId, Revision},
-    root::RootPhase,
+    roots::root::RootPhase,
 };
 
 /// The leader's next step in initializing the mesh CA.

@@ -3,9 +3,9 @@
 use crate::{
     State,
     id::{KeyId, NodeId},
+    issuance::trust::{JWT_KEY_SIGNING_PERIOD, KEYS_PER_SERVER_MAX},
     levels::TRUST,
     time::Timestamp,
-    trust::{JWT_KEY_SIGNING_PERIOD, KEYS_PER_SERVER_MAX},
 };
 
 /// Returns whether server `node` should publish a new key now. That is the case if it has no key, or if its newest key

@@ -3,8 +3,8 @@
 
 use crate::{
     State,
+    access::intention::{Action, Effect, Intention, Party},
     id::Revision,
-    intention::{Action, Effect, Intention, Party},
 };
 
 /// A plan to merge intention destinations whose names differ only in case.

@@ -6,9 +6,11 @@ use std::time::Duration;
 use super::waits::Urgency;
 use crate::{
     State,
-    partners::PARTNER_WAIT_INTERVALS,
-    root::Root,
-    rotation::{Rotation, RotationCause},
+    roots::{
+        partners::PARTNER_WAIT_INTERVALS,
+        root::Root,
+        rotation::{Rotation, RotationCause},
+    },
     time::Timestamp,
 };
 

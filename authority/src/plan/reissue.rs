@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     State,
     id::KeyId,
-    issuer::{Issuer, IssuerPhase},
-    root::RootPhase,
+    issuance::issuer::{Issuer, IssuerPhase},
+    roots::root::RootPhase,
 };
 
 /// The default of `ca.renewals_per_second`: half of the throughput of three servers on two cores.

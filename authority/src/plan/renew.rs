@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::{
     State,
+    cluster::member::Addresses,
     id::{FeatureLevel, KeyId, NodeId},
-    issuer::{Issuer, IssuerPhase},
-    member::Addresses,
-    root::RootPhase,
+    issuance::issuer::{Issuer, IssuerPhase},
+    roots::root::RootPhase,
     time::Timestamp,
     x509::validity::Validity,
 };

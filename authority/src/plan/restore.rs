@@ -14,10 +14,12 @@ use std::{
 use self::records::{DnsNames, Restorable};
 use crate::{
     State,
-    acl::Role,
-    intention::{Intention, Party},
-    login::{AuthMethod, BindingRule},
-    restore::RestoreChange,
+    access::{
+        acl::Role,
+        intention::{Intention, Party},
+        login::{AuthMethod, BindingRule},
+    },
+    recovery::restore::RestoreChange,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 

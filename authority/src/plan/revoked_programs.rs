@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     State,
-    acl::AccessorId,
+    access::acl::AccessorId,
     issuance::{Grant, IssuanceRecord},
-    party::{PartyId, ProgramToken},
+    roots::party::{PartyId, ProgramToken},
     time::Timestamp,
 };
 

@@ -8,10 +8,9 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use super::sign_crl::{RevokedSerials, is_postdated, successor};
 use crate::{
     State,
-    crl::Crl,
     id::{KeyId, Serial},
-    root::Root,
-    rotation::CLOCK_SKEW,
+    revocation::crl::Crl,
+    roots::{root::Root, rotation::CLOCK_SKEW},
     time::Timestamp,
     x509::{
         CertificateFacts,

@@ -7,9 +7,11 @@ use crate::{
     id::{KeyId, Revision},
     key::KeyKind,
     levels::{CLOCKS, EXPOSURE, ROTATION_SETTINGS},
-    root::{Root, RootPhase},
-    rotation::{ACK_TIMEOUT, EXPIRY_PERCENT, RootSource, RotationCause, RotationRequest},
-    takeover::LostServers,
+    recovery::takeover::LostServers,
+    roots::{
+        root::{Root, RootPhase},
+        rotation::{ACK_TIMEOUT, EXPIRY_PERCENT, RootSource, RotationCause, RotationRequest},
+    },
     time::Timestamp,
     x509::supplied::{can_cross_sign, has_parent_ca, is_generated},
 };

@@ -5,11 +5,12 @@ use std::{fmt, sync::Arc};
 
 use crate::{
     State,
-    acl::secrets::TokenSecretKey,
-    acme::AcmeKey,
-    external_ca::{ExternalProvider, RequestedRoot},
+    access::{acl::secrets::TokenSecretKey, acme::AcmeKey},
     id::NodeId,
-    root::{Ca, Root, SealedKey},
+    roots::{
+        external_ca::{ExternalProvider, RequestedRoot},
+        root::{Ca, Root, SealedKey},
+    },
 };
 
 /// A record in the replicated state that may contain a secret sealed to the servers.

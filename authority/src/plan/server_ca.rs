@@ -8,8 +8,10 @@ use crate::{
     State,
     id::{KeyId, NodeId, Revision},
     levels::{SERVER_CA, TAKEOVER},
-    root::{NewRoot, RootPhase},
-    rotation::EXPIRY_PERCENT,
+    roots::{
+        root::{NewRoot, RootPhase},
+        rotation::EXPIRY_PERCENT,
+    },
     time::Timestamp,
 };
 

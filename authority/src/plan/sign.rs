@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use crate::{
     State,
-    issuer::IssuerRequest,
-    member::{Member, ServerCertificateRequest},
-    root::{Root, RootPhase},
+    cluster::member::{Member, ServerCertificateRequest},
+    issuance::issuer::IssuerRequest,
+    roots::root::{Root, RootPhase},
 };
 
 /// A server certificate that the leader must sign.

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     State,
-    crl::Crl,
     id::{KeyId, Serial},
-    issuer::Issuer,
-    rotation::CLOCK_SKEW,
+    issuance::issuer::Issuer,
+    revocation::crl::Crl,
+    roots::rotation::CLOCK_SKEW,
     time::Timestamp,
     x509::{
         CertificateFacts,

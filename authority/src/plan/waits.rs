@@ -31,10 +31,9 @@ pub use self::{
 };
 use crate::{
     State,
-    crl::CrlGap,
     id::{KeyId, NodeId},
-    mesh::OutdatedMesh,
-    rotation::CLOCK_SKEW,
+    revocation::crl::CrlGap,
+    roots::{mesh::OutdatedMesh, rotation::CLOCK_SKEW},
     spiffe::Name,
     state::RootDependency,
     time::Timestamp,

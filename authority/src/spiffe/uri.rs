@@ -6,7 +6,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{SPIFFE_ID_BYTES_MAX, SpiffeError, SpiffeId, TrustDomain, ValidatingVisitor, check};
-use crate::redacted::Redacted;
+use crate::text::redacted::Redacted;
 
 const SCHEME: &str = "spiffe://";
 

@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::{
+use crate::access::{
     acl::{AccessorId, Acl, Token},
     import::{ImportKey, ImportStatus, Migration},
     intention::{Intentions, Party},

@@ -8,9 +8,9 @@ use crate::{
     federation::Table,
     id::Revision,
     outcome::{Rejection, WatchKey},
-    root::{NewRoot, Root, RootPhase},
+    revocation::tombstone::Tombstone,
+    roots::root::{NewRoot, Root, RootPhase},
     time::Timestamp,
-    tombstone::Tombstone,
 };
 
 /// The context of the log entry being applied, which tracks what the entry has changed so far.

@@ -19,10 +19,10 @@ use imbl::OrdMap;
 use self::index::InstanceIndex;
 use super::ApplyContext;
 use crate::{
+    access::intention::DestinationKey,
     capacity::TenantCounts,
     catalog::{CatalogNode, Definition, Endpoint, InstanceKey, PreparedQuery, QueryId, StoredInstance},
     id::Revision,
-    intention::DestinationKey,
     outcome::WatchKey,
     spiffe::Name,
 };

@@ -32,14 +32,16 @@ use imbl::OrdMap;
 
 use self::identity::Cluster;
 use crate::{
-    acl::AccessorId,
-    agent::{Agent, AgentToken, ProvenNode, ProvenPod},
+    access::acl::AccessorId,
     capacity::TenantCounts,
-    clock::ClusterClock,
+    cluster::{
+        agent::{Agent, AgentToken, ProvenNode, ProvenPod},
+        clock::ClusterClock,
+        join_secret::JoinSecrets,
+        member::{JoinToken, Member, RemovedMember},
+    },
     id::{Digest, FeatureLevel, NodeId, Revision},
-    join_secret::JoinSecrets,
     levels::readers::Reader,
-    member::{JoinToken, Member, RemovedMember},
     spiffe::Name,
     time::Timestamp,
 };

@@ -36,12 +36,12 @@ use std::collections::BTreeSet;
 
 use super::{ApplyContext, State, check};
 use crate::{
+    cluster::join_secret::Retirement,
     command::Command,
-    exposure::{Dismissal, RemovalDecision},
     id::NodeId,
-    join_secret::Retirement,
     levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection},
+    revocation::exposure::{Dismissal, RemovalDecision},
     x509::leaf_name::{LeafName, leaf_names},
 };
 

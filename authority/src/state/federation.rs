@@ -25,11 +25,11 @@ use imbl::OrdMap;
 use uuid::Uuid;
 
 use crate::{
-    exposure::RevokedServer,
     federation::{Datacenter, FederationToken, KnownServers, ReplicationProgress, Table},
     id::Digest,
+    issuance::trust::FederatedBundle,
+    revocation::exposure::RevokedServer,
     spiffe::Name,
-    trust::FederatedBundle,
 };
 
 /// The other datacenters and trust domains.

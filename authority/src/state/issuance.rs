@@ -29,10 +29,12 @@ use uuid::Uuid;
 use crate::{
     federation::RemoteIssuer,
     id::{KeyId, NodeId},
-    issuance::IssuanceLog,
-    issuer::{Issuer, IssuerRequest},
-    service_names::NamedServices,
-    trust::JwtKey,
+    issuance::{
+        IssuanceLog,
+        issuer::{Issuer, IssuerRequest},
+        service_names::NamedServices,
+        trust::JwtKey,
+    },
 };
 
 /// Issuers, JWT-SVID signing keys, DNS names and the issuance log.

@@ -21,10 +21,12 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::{
-    restore::StagedChunk,
+    recovery::{
+        restore::StagedChunk,
+        switchover::Switchover,
+        takeover::{ReplicaPosition, Takeover},
+    },
     spiffe::Name,
-    switchover::Switchover,
-    takeover::{ReplicaPosition, Takeover},
 };
 
 /// The takeover or restore in progress.

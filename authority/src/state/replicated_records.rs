@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use uuid::Uuid;
 
-use crate::{acl::PolicyId, federation::Page, id::Revision, trust::ReplicatedRecord};
+use crate::{access::acl::PolicyId, federation::Page, id::Revision, issuance::trust::ReplicatedRecord};
 
 type Records<T> = OrdMap<Uuid, Arc<T>>;
 

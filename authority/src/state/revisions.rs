@@ -10,7 +10,7 @@ use crate::{
     federation::{ChangeHistory, Table, table_keys},
     id::Revision,
     outcome::WatchKey,
-    root::Ca,
+    roots::root::Ca,
 };
 
 /// The revisions at which tables and replicated records last changed.

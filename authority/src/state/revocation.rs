@@ -26,14 +26,16 @@ use std::{collections::BTreeSet, sync::Arc};
 use imbl::OrdMap;
 
 use crate::{
-    compromise::CompromisedServer,
-    crl::Crls,
-    exposure::{RemovedDatacenter, RevokedServer},
     id::{KeyId, NodeId, Serial},
     key::Der,
-    revocation::{Revocations, RevokedIssuers},
+    revocation::{
+        Revocations, RevokedIssuers,
+        compromise::CompromisedServer,
+        crl::Crls,
+        exposure::{RemovedDatacenter, RevokedServer},
+        tombstone::Tombstones,
+    },
     spiffe::Name,
-    tombstone::Tombstones,
 };
 
 /// Revocations, tombstones and CRLs.

@@ -45,18 +45,20 @@ use std::{
 use imbl::{OrdMap, OrdSet};
 
 use crate::{
-    agent::Acknowledgement,
-    ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
-    exposure::{CrossSignature, RootWarning},
-    external_ca::{CredentialHistory, ExternalProvider, RequestedRoot},
+    cluster::agent::Acknowledgement,
     id::{KeyId, NodeId},
-    mesh::{MeshTrust, ProxyReport},
-    partners::PartnerPolling,
-    party::Parties,
-    root::{NewRoot, RootSet},
-    rotation::{Fence, LastRotation, PendingActivation, ReportedProgress, Rotation, TaintedRoot},
+    issuance::trust::BundleVersion,
+    revocation::exposure::{CrossSignature, RootWarning},
+    roots::{
+        ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
+        external_ca::{CredentialHistory, ExternalProvider, RequestedRoot},
+        mesh::{MeshTrust, ProxyReport},
+        partners::PartnerPolling,
+        party::Parties,
+        root::{NewRoot, RootSet},
+        rotation::{Fence, LastRotation, PendingActivation, ReportedProgress, Rotation, TaintedRoot},
+    },
     spiffe::Name,
-    trust::BundleVersion,
 };
 
 /// The roots of both CAs, and their rotation.

@@ -50,7 +50,7 @@ pub enum IssueError {
     },
     /// This CA does not issue certificates for the requested identity.
     #[error(transparent)]
-    Foreign(#[from] crate::leaf::ForeignIdentity),
+    Foreign(#[from] crate::issuance::leaf::ForeignIdentity),
     /// The signed certificate does not match the request, so it is discarded.
     #[error("the signed certificate has unexpected contents ({what}) and was discarded")]
     UnexpectedContents {

@@ -28,8 +28,8 @@ use crate::{
 /// (RUSTSEC-2023-0052).
 ///
 /// It allows an issuer, a cross-signed certificate, and four certificates for each of the two roots if they are
-/// operator-supplied: the root itself and three parents. [`crate::root::ROOT_CHAIN_MAX`] also counts the top CA, which
-/// is not served.
+/// operator-supplied: the root itself and three parents. [`crate::roots::root::ROOT_CHAIN_MAX`] also counts the
+/// top CA, which is not served.
 pub const INTERMEDIATES_MAX: usize = 10;
 /// Maximum number of trust anchors. carrack's own trust bundle has at most ten roots.
 pub const ANCHORS_MAX: usize = 32;
@@ -87,7 +87,7 @@ pub enum ChainError {
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// There is no path to a trust anchor.
-    #[error("the certificate does not chain to a trusted root: {}", crate::error_text::path_error(.0))]
+    #[error("the certificate does not chain to a trusted root: {}", crate::text::error_text::path_error(.0))]
     Untrusted(webpki::Error),
     /// A certificate is not suitable for its position or use in the chain.
     #[error("the certificate for key {key} is refused: {reason}")]

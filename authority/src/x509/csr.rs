@@ -25,8 +25,8 @@ use super::{
 };
 use crate::{
     key::{Der, PublicKey, Signer},
-    redacted::Redacted,
     spiffe::{Identity, SpiffeError, SpiffeId, TrustDomain},
+    text::redacted::Redacted,
 };
 
 /// Maximum size of a CSR. With an ML-DSA-87 key and the longest names of a service, it has about 16 KiB.

@@ -13,7 +13,7 @@ use super::{
     leaf_name::{LeafName, wildcard_matches},
     name::name_text,
 };
-use crate::{key::Der, redacted::Redacted, root::NewRoot};
+use crate::{key::Der, roots::root::NewRoot, text::redacted::Redacted};
 
 /// Maximum number of permitted subtrees that an error message lists.
 const SUBTREES_SHOWN_MAX: usize = 8;

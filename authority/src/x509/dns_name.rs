@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use crate::redacted::Redacted;
+use crate::text::redacted::Redacted;
 
 /// Maximum length of a DNS name, without the final dot (RFC 1035 section 2.3.4).
 pub const DNS_NAME_BYTES_MAX: usize = 253;

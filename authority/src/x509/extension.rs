@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::der::{DerError, Element, Reader, oid_text, tag};
-use crate::redacted::Redacted;
+use crate::text::redacted::Redacted;
 
 const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
 const SUBJECT_ALTERNATIVE_NAME: &[u8] = &[0x55, 0x1d, 17];

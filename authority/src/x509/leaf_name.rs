@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::dns_name::{DNS_NAME_BYTES_MAX, DnsName, DnsNameError};
-use crate::{redacted::Redacted, time::format_go_duration};
+use crate::{text::redacted::Redacted, time::format_go_duration};
 
 // The prefixes of the text form. No DNS name can start with one.
 const COMMON_NAME_PREFIX: &str = "CN=";

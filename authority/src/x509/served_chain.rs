@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     key::Der,
-    root::{CrossCert, Root, RootSet},
+    roots::root::{CrossCert, Root, RootSet},
     time::Timestamp,
 };
 

@@ -18,10 +18,10 @@ use super::{
 };
 use crate::{
     id::{NodeId, Serial},
+    issuance::leaf::end_entity_template,
     key::Signer,
-    leaf::end_entity_template,
-    redacted::Redacted,
     spiffe::{Name, SpiffeError, TrustDomain},
+    text::redacted::Redacted,
     time::Timestamp,
 };
 

@@ -22,9 +22,9 @@ use super::{
 };
 use crate::{
     key::{Der, PublicKey},
-    redacted::Redacted,
-    root::{NewRoot, ROOT_CHAIN_MAX},
+    roots::root::{NewRoot, ROOT_CHAIN_MAX},
     spiffe::TrustDomain,
+    text::redacted::Redacted,
     time::Timestamp,
 };
 
@@ -309,7 +309,7 @@ fn check_dates(
     }
 }
 
-/// Rejects constraints on URIs and subjects. [`crate::leaf::NamesInUse`] checks the constraints on DNS names.
+/// Rejects constraints on URIs and subjects. [`crate::issuance::leaf::NamesInUse`] checks the constraints on DNS names.
 fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &TrustDomain) -> Result<(), SuppliedError> {
     let Some(NameConstraints { permitted, excluded }) = &certificate.facts.name_constraints else { return Ok(()) };
     let label = || certificate.label.clone();

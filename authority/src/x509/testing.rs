@@ -19,8 +19,8 @@ use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
 use crate::{
     id::Serial,
+    issuance::leaf::{LeafIssuer, LeafProfile},
     key::{KeyKind, PublicKey, Signer, SignerError},
-    leaf::{LeafIssuer, LeafProfile},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     time::Timestamp,
     x509::{

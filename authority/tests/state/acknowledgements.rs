@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
-    agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
+    cluster::agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
     plan::{
         acknowledge::{AcknowledgeStep, AgentsView, LAG_AFTER, ObservedAgent, REPORT_EVERY, acknowledge},
         rotate::blocking_waits,
         waits::{Presence, WaitKind},
     },
-    root::Ca,
+    roots::root::Ca,
     state::StateRecord,
 };
 

@@ -4,11 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::{ServiceIdentity, Token},
-    acme::*,
+    access::{
+        acl::{ServiceIdentity, Token},
+        acme::*,
+    },
     id::{FeatureLevel, NodeId, Revision},
-    issuance::{Grant, Holder, HolderId, Issuance},
-    service_names::NameAssignment,
+    issuance::{Grant, Holder, HolderId, Issuance, service_names::NameAssignment},
     time::Timestamp,
 };
 use uuid::Uuid;

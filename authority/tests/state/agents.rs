@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
-    agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AgentToken, ProvenNode},
+    cluster::agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AgentToken, ProvenNode},
     id::{FeatureLevel, Revision},
     issuance::{Grant, Holder, HolderId, Issuance},
     spiffe::{Identity, SpiffeId, SpiffePath},

@@ -2,12 +2,13 @@
 
 use carrack_authority::{
     Command, Entry, Outcome, State,
-    acl::AccessorId,
-    acl::Token,
-    acme::AcmeRecord,
+    access::{
+        acl::{AccessorId, Token},
+        acme::AcmeRecord,
+    },
     audit::Transition,
-    crl::CrlStateRecord,
     id::{FeatureLevel, Revision},
+    revocation::crl::CrlStateRecord,
     state::StateRecord,
 };
 

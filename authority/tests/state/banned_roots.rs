@@ -3,7 +3,7 @@
 use carrack_authority::{
     Command, Outcome, State,
     id::{FeatureLevel, NodeId},
-    rotation::{RootSource, RotationRequest},
+    roots::rotation::{RootSource, RotationRequest},
 };
 
 use crate::{

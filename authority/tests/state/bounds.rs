@@ -4,15 +4,19 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State,
+    cluster::member::{AdmitServer, JOIN_TOKENS_MAX, JoinToken, MEMBERS_MAX, REMOVED_MEMBERS_MAX},
     command::Bootstrap,
     federation::SERVER_ROOTS_BYTES_MAX,
     id::{NodeId, Revision},
-    issuance::Issuance,
-    issuer::{ISSUERS_PER_SERVER_MAX, SignedIssuer},
+    issuance::{
+        Issuance,
+        issuer::{ISSUERS_PER_SERVER_MAX, SignedIssuer},
+    },
     key::Der,
-    member::{AdmitServer, JOIN_TOKENS_MAX, JoinToken, MEMBERS_MAX, REMOVED_MEMBERS_MAX},
-    root::{Ca, NewRoot},
-    rotation::{RootSource, RotationRequest},
+    roots::{
+        root::{Ca, NewRoot},
+        rotation::{RootSource, RotationRequest},
+    },
 };
 
 use crate::world::*;
@@ -172,7 +176,7 @@ fn expired_tokens_are_rejected_before_they_are_pruned() {
     let mut state = issuing();
     let expiry = START.plus(HOUR);
     let put = |number: u128| {
-        let token = carrack_authority::acl::Token {
+        let token = carrack_authority::access::acl::Token {
             policies: management_token().policies,
             expires_at: Some(expiry),
             ..crate::world::token(number)

@@ -4,18 +4,20 @@ use std::ops::Range;
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::Token,
-    agent::{AGENT_TOKENS_MAX, AgentToken},
+    access::acl::Token,
     capacity::TABLES,
-    crl::{
-        CrlCommand,
-        subscriber::{Subscriber, SubscriberId},
-    },
+    cluster::agent::{AGENT_TOKENS_MAX, AgentToken},
     id::Revision,
     issuance::{Grant, Issuance},
-    party::{PROGRAMS_PER_TOKEN_MAX, PartyId, ProgramToken},
     plan::revoked_programs::revoked_programs,
-    revocation::Revocation,
+    revocation::{
+        Revocation,
+        crl::{
+            CrlCommand,
+            subscriber::{Subscriber, SubscriberId},
+        },
+    },
+    roots::party::{PROGRAMS_PER_TOKEN_MAX, PartyId, ProgramToken},
     time::Timestamp,
 };
 

@@ -24,7 +24,7 @@ mod trust;
 use carrack_authority::{
     State,
     id::{FeatureLevel, KeyId, NodeId, Revision},
-    root::{Ca, SealedKey},
+    roots::root::{Ca, SealedKey},
     time::Timestamp,
 };
 use uuid::Uuid;

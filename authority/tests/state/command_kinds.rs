@@ -2,8 +2,11 @@
 //! fails until the generator produces a command of that kind that is accepted.
 
 use carrack_authority::{
-    Command, acme::AcmeCommand, crl::CrlCommand, exposure::Dismissal, import::ImportStep, party::PartyCommand,
-    promotion::PromotionLimit,
+    Command,
+    access::{acme::AcmeCommand, import::ImportStep},
+    recovery::promotion::PromotionLimit,
+    revocation::{crl::CrlCommand, exposure::Dismissal},
+    roots::party::PartyCommand,
 };
 
 /// Derives an exhaustive match and the list of required kinds from the same patterns, so that they cannot differ.

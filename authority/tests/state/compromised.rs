@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::AccessorId,
+    access::acl::AccessorId,
+    cluster::member::AdmitServer,
     command::{Entry, Proposal},
     id::{FeatureLevel, NodeId},
-    issuer::SignedIssuer,
-    member::AdmitServer,
+    issuance::issuer::SignedIssuer,
     plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
-    root::SealedKey,
-    rotation::RETIRED_MAX,
+    roots::{root::SealedKey, rotation::RETIRED_MAX},
     state::StateRecord,
 };
 

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    ca_config::CaConfig,
     key::KeyKind,
-    rotation::{RootSource, RotationCause, RotationRequest},
+    roots::{
+        ca_config::CaConfig,
+        rotation::{RootSource, RotationCause, RotationRequest},
+    },
 };
 
 use crate::{

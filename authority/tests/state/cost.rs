@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, ptr, sync::Arc};
 
 use carrack_authority::{
     Command, Outcome, State,
+    access::intention::Action,
     command::{Entry, Proposal},
     id::NodeId,
-    intention::Action,
     issuance::{Grant, ISSUANCES_PER_TOKEN_MAX, Issuance, IssuanceRecord},
 };
 

@@ -4,10 +4,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State,
-    crl::{
-        Crl, CrlCommand, CrlGap, CrlRecord, DatacenterCrlReport, LATE_AFTER,
-        subscriber::{SUBSCRIBERS_PER_AGENT_MAX, Subscriber, SubscriberId},
-    },
     id::{NodeId, Revision},
     issuance::Issuance,
     plan::{
@@ -15,7 +11,11 @@ use carrack_authority::{
         rotate::rotate,
         waits::{Detail, Presence, Release, Wait, WaitKind, Waits, waits},
     },
-    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest},
+    revocation::crl::{
+        Crl, CrlCommand, CrlGap, CrlRecord, DatacenterCrlReport, LATE_AFTER,
+        subscriber::{SUBSCRIBERS_PER_AGENT_MAX, Subscriber, SubscriberId},
+    },
+    roots::rotation::{ACK_TIMEOUT, RotationCause, RotationRequest},
     time::Timestamp,
 };
 

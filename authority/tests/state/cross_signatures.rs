@@ -2,9 +2,9 @@
 
 use carrack_authority::{
     Command, State,
-    exposure::{Dismissal, RootWarning},
     id::FeatureLevel,
     plan::rotate::untainted_cross_signers,
+    revocation::exposure::{Dismissal, RootWarning},
 };
 
 use crate::{

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use carrack_authority::{
     Command, Outcome, State,
     id::Revision,
-    service_names::{NameAssignment, delegation_holder},
+    issuance::service_names::{NameAssignment, delegation_holder},
     spiffe::Name,
     x509::leaf_name::LeafName,
 };

@@ -5,13 +5,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State,
-    external_ca::RequestedRoot,
+    cluster::member::AdmitServer,
     id::{FeatureLevel, KeyId, NodeId, Revision},
     key::KeyKind,
-    member::AdmitServer,
     plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
-    root::{Ca, RootPhase, SealedKey},
-    rotation::{RotationCause, RotationRequest},
+    roots::{
+        external_ca::RequestedRoot,
+        root::{Ca, RootPhase, SealedKey},
+        rotation::{RotationCause, RotationRequest},
+    },
 };
 use proptest::prelude::*;
 

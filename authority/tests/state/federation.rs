@@ -2,15 +2,17 @@
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
-    acl::{Policy, Role, Token},
+    access::{
+        acl::{Policy, Role, Token},
+        intention::{Action, Effect, Intention},
+    },
     federation::{
         AdmitDatacenter, Change, Cursor, Datacenter, DatacenterInfo, FederationToken, KnownDatacenter, KnownServers,
         NEW_SERVERS_PER_REPORT_MAX, REMOTE_ISSUERS_PER_SERVER_MAX, RemoteIssuer, ReplicationUpdate, Table, TableUpdate,
         next_update,
     },
     id::{NodeId, Revision},
-    intention::{Action, Effect, Intention},
-    root::{Ca, RootPhase},
+    roots::root::{Ca, RootPhase},
     state::StateRecord,
     time::Timestamp,
 };
@@ -210,7 +212,10 @@ fn secondary_rejects_writes_to_global_state() {
         Command::BootstrapAcl { token: management_token(), reset: None },
         Command::SetCaConfig {
             expected: state.roots().ca_config().modified,
-            config: carrack_authority::ca_config::CaConfig { leaf_ttl: HOUR, ..state.roots().ca_config().config },
+            config: carrack_authority::roots::ca_config::CaConfig {
+                leaf_ttl: HOUR,
+                ..state.roots().ca_config().config
+            },
             rotation_period: None,
             rotation: None,
         },

@@ -2,9 +2,9 @@
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State, WatchKey,
+    access::intention::{Action, Intention},
     federation::{Change, Table, TableUpdate, next_update},
     id::NodeId,
-    intention::{Action, Intention},
 };
 
 use crate::{

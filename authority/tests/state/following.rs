@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State,
-    acl::{AccessorId, Policy, Role, Token},
+    access::{
+        acl::{AccessorId, Policy, Role, Token},
+        intention::{Action, Intention},
+    },
     federation::Table,
     id::{NodeId, Revision},
-    intention::{Action, Intention},
     state::StateRecord,
     time::Timestamp,
 };

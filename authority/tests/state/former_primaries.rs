@@ -5,8 +5,8 @@ use carrack_authority::{
     federation::Table,
     id::Revision,
     plan::waits::{Presence, WaitState, waits},
-    rotation::RotationRequest,
-    switchover::{SwitchoverCommand, SwitchoverId},
+    recovery::switchover::{SwitchoverCommand, SwitchoverId},
+    roots::rotation::RotationRequest,
     time::Timestamp,
 };
 

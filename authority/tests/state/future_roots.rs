@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command,
-    rotation::{RotationCause, RotationRequest},
+    roots::rotation::{RotationCause, RotationRequest},
 };
 
 use crate::{

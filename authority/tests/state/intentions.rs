@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State, WatchKey,
-    id::{FeatureLevel, NodeId, Revision},
-    intention::{
+    access::intention::{
         Action, DefaultPolicy, Effect, Intention, Source,
         bounds::{DESCRIPTION_BYTES_MAX, DESTINATION_BYTES_MAX, PERMISSIONS_MAX, SERVICE_INTENTIONS_BYTES_MAX},
         decide,
         permission::{JwtProvider, JwtRequirement},
     },
+    id::{FeatureLevel, NodeId, Revision},
     levels::readers::is_readable,
     state::StateRecord,
 };

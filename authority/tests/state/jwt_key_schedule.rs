@@ -3,8 +3,8 @@
 use carrack_authority::{
     Command, Outcome, State,
     id::NodeId,
+    issuance::trust::{JWT_KEY_SIGNING_PERIOD, KEYS_PER_SERVER_MAX},
     plan::jwt_key::is_jwt_key_due,
-    trust::{JWT_KEY_SIGNING_PERIOD, KEYS_PER_SERVER_MAX},
 };
 
 use crate::{

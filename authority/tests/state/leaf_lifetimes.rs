@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, State,
-    ca_config::{CaConfig, CaSettings},
     issuance::Issuance,
+    roots::ca_config::{CaConfig, CaSettings},
 };
 
 use crate::{

@@ -3,8 +3,8 @@
 
 use carrack_authority::{
     Command, State,
+    access::intention::{Action, DefaultPolicy, Effect, Intention, Source, decide, permission::JwtRequirement},
     id::Revision,
-    intention::{Action, DefaultPolicy, Effect, Intention, Source, decide, permission::JwtRequirement},
     plan::merge_intentions::{DestinationMerge, plan},
 };
 

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::{ServiceIdentity, Token},
+    access::{
+        acl::{ServiceIdentity, Token},
+        login::{AuthMethod, BindKind, BindingRule, SIGN_IN_DESCRIPTION_PREFIX},
+    },
     federation::{Change, Cursor, Datacenter, ReplicationUpdate, Table},
     id::{FeatureLevel, Revision},
     issuance::{Grant, Issuance},
-    login::{AuthMethod, BindKind, BindingRule, SIGN_IN_DESCRIPTION_PREFIX},
     state::StateRecord,
 };
 use uuid::Uuid;

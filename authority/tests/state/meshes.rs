@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, State,
+    access::login::{AuthMethod, KUBERNETES},
     id::{FeatureLevel, Revision},
     issuance::{Grant, Holder, HolderId, Issuance, Review},
-    login::{AuthMethod, KUBERNETES},
-    mesh::{MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount},
     plan::{
         rotate::{drained_compromised_roots, prune, rotate},
         waits::{Detail, Presence},
     },
-    rotation::{CLOCK_SKEW, RotationCause, RotationControl, RotationRequest},
+    roots::{
+        mesh::{MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount},
+        rotation::{CLOCK_SKEW, RotationCause, RotationControl, RotationRequest},
+    },
     spiffe::Identity,
 };
 

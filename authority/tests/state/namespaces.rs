@@ -4,17 +4,19 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::{
-        Namespace, Policy, PolicyId, Role, ServiceIdentity, Token,
-        namespace::{Deletion, record_name},
-        parse_namespaced_rules,
+    access::{
+        acl::{
+            Namespace, Policy, PolicyId, Role, ServiceIdentity, Token,
+            namespace::{Deletion, record_name},
+            parse_namespaced_rules,
+        },
+        intention::{Action, Source},
+        login::{BindKind, BindingRule},
+        traffic::TrafficObservation,
     },
     id::{FeatureLevel, Revision},
-    intention::{Action, Source},
-    login::{BindKind, BindingRule},
     spiffe::Name,
     state::StateRecord,
-    traffic::TrafficObservation,
 };
 
 use crate::{
@@ -49,7 +51,7 @@ fn policy_of(number: u128, namespace: &str, name: &str, source: &str) -> Policy 
     let namespace = Name::parse_namespace(namespace).unwrap();
     let rules = parse_namespaced_rules(&namespace, source).unwrap().rules.into();
     Policy {
-        name: carrack_authority::acl::namespace::join(&namespace, name),
+        name: carrack_authority::access::acl::namespace::join(&namespace, name),
         source: source.into(),
         rules,
         ..policy(number)

@@ -2,10 +2,10 @@
 
 use carrack_authority::{
     Command, State,
-    ca_config::CaConfig,
     id::NodeId,
-    issuer::SignedIssuer,
+    issuance::issuer::SignedIssuer,
     plan::renew::{OwnIssuerStatus, next_root_to_request, own_issuers},
+    roots::ca_config::CaConfig,
 };
 
 use crate::{

@@ -5,13 +5,15 @@ use std::time::Duration;
 use carrack_authority::{
     Command, Outcome, State,
     id::{FeatureLevel, NodeId},
-    partners::{BundleHost, REFRESH_HINT_MAX},
     plan::{
         partner_wait::partner_wait,
         rotate::{RotationStep, rotate},
         waits::Presence,
     },
-    rotation::{RotationCause, RotationControl},
+    roots::{
+        partners::{BundleHost, REFRESH_HINT_MAX},
+        rotation::{RotationCause, RotationControl},
+    },
     time::Timestamp,
 };
 
@@ -94,7 +96,7 @@ fn the_wait_counts_from_when_a_polled_server_received_the_root() {
 
     let node = NodeId(1);
     let bundle = state.revisions().bundle_revision();
-    let lagging = carrack_authority::agent::LaggingAgents { count: 1, named: Vec::new() };
+    let lagging = carrack_authority::cluster::agent::LaggingAgents { count: 1, named: Vec::new() };
     let later = Command::AcknowledgeBundle { node, bundle, lagging };
     assert_eq!(propose(&mut state, START.plus(HOUR + HINT), later), Outcome::Done);
     assert_eq!(wait_until(&state), Some(START.plus(HOUR + WAIT)), "a later report does not restart it");

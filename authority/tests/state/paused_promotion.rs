@@ -3,7 +3,7 @@
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     id::FeatureLevel,
-    rotation::{RotationCause, RotationControl},
+    roots::rotation::{RotationCause, RotationControl},
 };
 
 use crate::{

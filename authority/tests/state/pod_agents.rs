@@ -4,15 +4,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     Command, Outcome, Rejection, State,
-    acl::{ServiceIdentity, Token},
-    agent::{
+    access::{
+        acl::{ServiceIdentity, Token},
+        login::{Login, NewLogin},
+    },
+    cluster::agent::{
         AGENT_TOKENS_PER_NAMESPACE_MAX, AGENT_TOKENS_PER_NAMESPACE_RESERVED, AGENT_TOKENS_PER_POD_MAX, Agent,
         POD_AGENTS_PER_NAMESPACE_MAX, ProvenPod,
     },
     id::Revision,
     issuance::{Grant, Holder, HolderId, Issuance},
     levels::{FIRST, POD_AGENTS, readers::Reader},
-    login::{Login, NewLogin},
     state::StateRecord,
 };
 

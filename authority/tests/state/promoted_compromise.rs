@@ -2,12 +2,12 @@
 
 use carrack_authority::{
     Command, State,
-    exposure::{RevokedServer, Withdrawals},
     federation::{Change, Cursor, Datacenter, DatacenterInfo, KnownServers, RemoteIssuer, Table},
     id::{FeatureLevel, NodeId, Revision},
     plan::compromise::{CompromiseStep, respond},
+    recovery::takeover::HandbackPart,
+    revocation::exposure::{RevokedServer, Withdrawals},
     state::StateRecord,
-    takeover::HandbackPart,
 };
 use uuid::Uuid;
 

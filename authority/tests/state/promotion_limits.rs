@@ -5,7 +5,7 @@ use carrack_authority::{
     federation::{Change, Cursor, KnownServers, Table, next_update},
     id::{FeatureLevel, NodeId},
     levels::readers::Reader,
-    promotion::{ClaimRefusal, FORBIDDEN_PROMOTIONS_MAX, PromotionLimit},
+    recovery::promotion::{ClaimRefusal, FORBIDDEN_PROMOTIONS_MAX, PromotionLimit},
 };
 
 use crate::{

@@ -2,15 +2,17 @@
 
 use carrack_authority::{
     Command, State,
-    exposure::Dismissal,
-    external_ca::{ExternalProvider, ProviderWrite},
+    cluster::member::AdmitServer,
     id::{FeatureLevel, KeyId, NodeId, Revision},
     key::KeyKind,
-    member::AdmitServer,
-    root::{NewRoot, SealedKey},
-    rotation::{RootSource, RotationRequest},
+    recovery::takeover::RootKeyLocation,
+    revocation::exposure::Dismissal,
+    roots::{
+        external_ca::{ExternalProvider, ProviderWrite},
+        root::{NewRoot, SealedKey},
+        rotation::{RootSource, RotationRequest},
+    },
     state::StateRecord,
-    takeover::RootKeyLocation,
 };
 
 use crate::{

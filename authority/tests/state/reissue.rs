@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, State,
-    ca_config::CaConfig,
     issuance::Issuance,
     plan::{
         reissue::{DEFAULT_RENEWAL_RATE, early_renewal_window, early_renewal_windows},
         rotate::drained_compromised_roots,
     },
-    rotation::{RotationCause, RotationRequest},
+    roots::{
+        ca_config::CaConfig,
+        rotation::{RotationCause, RotationRequest},
+    },
 };
 
 use crate::{

@@ -4,15 +4,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State,
-    acl::{Namespace, Policy, Role, Token, namespace::Deletion},
+    access::{
+        acl::{Namespace, Policy, Role, Token, namespace::Deletion},
+        intention::Action,
+        login::{AuthMethod, BindKind, BindingRule},
+    },
     id::{NodeId, Revision},
-    intention::Action,
-    login::{AuthMethod, BindKind, BindingRule},
     plan::{
         restore::{RestorePlan, plan},
         seal,
     },
-    restore::{RestoreChange, RestoreChunk, STAGED_RESTORE_TTL},
+    recovery::restore::{RestoreChange, RestoreChunk, STAGED_RESTORE_TTL},
     spiffe::Name,
 };
 use uuid::Uuid;

@@ -4,8 +4,7 @@ use carrack_authority::{
     Command, State,
     federation::{CaTable, Change, Cursor, EmergencyControls, Table, TableUpdate, next_update},
     plan::{rotate::rotate, waits::Presence},
-    root::Root,
-    rotation::FORGOTTEN_ACTIVATIONS_MAX,
+    roots::{root::Root, rotation::FORGOTTEN_ACTIVATIONS_MAX},
 };
 
 use crate::{

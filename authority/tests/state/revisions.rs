@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State,
-    acl::Policy,
+    access::acl::Policy,
     id::{NodeId, Revision},
 };
 
@@ -33,7 +33,7 @@ fn record_written_and_deleted_in_one_entry_cannot_be_recreated_in_that_entry() {
     assert!(state.access().acl().policy(policy_id(1)).is_none());
 
     let token = |description: &str| {
-        let token = carrack_authority::acl::Token { description: description.into(), ..token(7) };
+        let token = carrack_authority::access::acl::Token { description: description.into(), ..token(7) };
         Command::PutToken { expected: Revision(0), token }
     };
     let delete = Command::DeleteToken { accessor: accessor(7) };

@@ -1,7 +1,7 @@
 //! Issuer revocation: its preconditions, its effect on issuance, its replication and its expiry.
 
 use carrack_authority::{
-    Command, Outcome, Rejection, State, WatchKey, federation::Table, id::KeyId, issuer::IssuerPhase,
+    Command, Outcome, Rejection, State, WatchKey, federation::Table, id::KeyId, issuance::issuer::IssuerPhase,
     revocation::REASON_BYTES_MAX, state::StateRecord,
 };
 

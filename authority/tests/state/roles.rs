@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, Outcome, Rejection, State,
-    acl::{PolicyId, Role, Token, token::NodeIdentity},
+    access::acl::{PolicyId, Role, Token, token::NodeIdentity},
     federation::{Change, Cursor, Table, next_update},
     id::{FeatureLevel, Revision},
     levels::ROLES,
@@ -64,11 +64,11 @@ fn role_with_a_duplicate_name_or_id_or_an_unknown_policy_is_rejected() {
 
     let refusal = |state: &mut State, role: Role| put(state, 0, role).into_result().unwrap_err().to_string();
     assert_eq!(refusal(&mut state, Role { name: "role-1".into(), ..role(2) }), "a role named `role-1` already exists");
-    let id = carrack_authority::acl::RoleId(policy_id(7).0);
+    let id = carrack_authority::access::acl::RoleId(policy_id(7).0);
     assert!(refusal(&mut state, Role { id, ..role(2) }).starts_with("a policy with the id"));
     assert!(refusal(&mut state, Role { policies: vec![policy_id(9)], ..role(2) }).contains("policy"));
 
-    let taken = carrack_authority::acl::Policy { id: PolicyId(role_id(1).0), ..policy(8) };
+    let taken = carrack_authority::access::acl::Policy { id: PolicyId(role_id(1).0), ..policy(8) };
     let command = Command::PutPolicy { expected: Revision(0), policy: taken };
     assert!(
         propose(&mut state, START, command).into_result().unwrap_err().to_string().starts_with("a role with the id")

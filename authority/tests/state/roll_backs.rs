@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{Command, Outcome, State, rotation::RotationEnd};
+use carrack_authority::{Command, Outcome, State, roots::rotation::RotationEnd};
 
 use crate::{
     rotations::{acknowledge, done, phases, planned},

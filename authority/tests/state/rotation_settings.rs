@@ -6,9 +6,8 @@ use carrack_authority::{
     Command, State,
     federation::{Change, Cursor, RotationSettings, Table, next_update},
     id::FeatureLevel,
-    mesh::MeshConfirmation,
     plan::rotate::{ScheduleBlocker, due_rotation, schedule_blocker},
-    rotation::RotationCause,
+    roots::{mesh::MeshConfirmation, rotation::RotationCause},
 };
 
 use crate::{federation::follow_all, rotations::done, scenario::federation_at, world::*};

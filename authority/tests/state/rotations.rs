@@ -4,19 +4,20 @@ mod secondary;
 
 use carrack_authority::{
     Command, Outcome, Rejection, State,
-    agent::LaggingAgents,
+    cluster::{agent::LaggingAgents, member::ServerCertificate},
     federation::{Change, Cursor, ReplicationUpdate, Table, next_update},
     id::{NodeId, Revision},
-    issuer::SignedIssuer,
-    member::ServerCertificate,
+    issuance::issuer::SignedIssuer,
     plan::{
         rotate::{RotationStep, blocking_waits, due_rotation, prune, ready_activation, rotate},
         waits::{Detail, Presence, RemotePrerequisite, Wait, WaitKind},
     },
-    root::{Ca, NewRoot, RootPhase},
-    rotation::{
-        CLOCK_SKEW, RETIRED_MAX, RootSource, RotationCause, RotationControl, RotationEnd, RotationProgress,
-        RotationRequest,
+    roots::{
+        root::{Ca, NewRoot, RootPhase},
+        rotation::{
+            CLOCK_SKEW, RETIRED_MAX, RootSource, RotationCause, RotationControl, RotationEnd, RotationProgress,
+            RotationRequest,
+        },
     },
     state::RootDependency,
     time::Timestamp,
@@ -119,7 +120,7 @@ fn rotation_phases_and_rejection_messages_match_the_transcript() {
     let Command::CrossSignRoot { root, expected, cross_cert } = cross_cert_for(&story.state, "root 2") else {
         unreachable!()
     };
-    let cross_sign_with = |edit: fn(&mut carrack_authority::root::CrossCert)| {
+    let cross_sign_with = |edit: fn(&mut carrack_authority::roots::root::CrossCert)| {
         let mut cross_cert = cross_cert.clone();
         edit(&mut cross_cert);
         Command::CrossSignRoot { root, expected, cross_cert }
@@ -276,7 +277,7 @@ fn rotation_waits_for_other_datacenters_until_an_operator_decides() {
     done(&mut state, command);
     assert_eq!(missing_prerequisite(&state), Some(RemotePrerequisite::Activation));
 
-    let unreachable_at = state.now().plus(carrack_authority::rotation::UNREACHABLE_AFTER);
+    let unreachable_at = state.now().plus(carrack_authority::roots::rotation::UNREACHABLE_AFTER);
     assert!(
         matches!(rotate(&state, unreachable_at, &Presence::default()).step, Some(RotationStep::Finish { .. })),
         "an unreachable datacenter must not block the last step"

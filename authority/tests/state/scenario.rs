@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Applied, Command, Entry, Outcome, Proposal, State,
+    cluster::member::Member,
     federation::{
         AdmitDatacenter, Change, Datacenter, DatacenterInfo, ReplicationUpdate, Table, TableUpdate, next_update,
     },
     id::{FeatureLevel, NodeId},
     levels::readers::Reader,
-    member::Member,
-    root::NewRoot,
+    recovery::takeover::{GenerationCertificate, Recovery},
+    roots::root::NewRoot,
     spiffe::Name,
-    takeover::{GenerationCertificate, Recovery},
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};

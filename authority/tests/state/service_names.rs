@@ -4,13 +4,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State, WatchKey,
-    federation::Table,
-    federation::{Cursor, next_update},
+    federation::{Cursor, Table, next_update},
     id::{FeatureLevel, Revision},
-    issuance::EMPTY_HEAD,
+    issuance::{
+        EMPTY_HEAD,
+        service_names::{NAMES_MAX, NameAssignment, RELEASED_MAX},
+    },
     levels::readers::{Reader, is_readable},
     revocation::REASON_BYTES_MAX,
-    service_names::{NAMES_MAX, NameAssignment, RELEASED_MAX},
     spiffe::Name,
     x509::leaf_name::LeafName,
 };

@@ -2,11 +2,13 @@
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State,
-    acl::{Namespace, Policy, PolicyId, Role, namespace::Deletion},
+    access::{
+        acl::{Namespace, Policy, PolicyId, Role, namespace::Deletion},
+        intention::Action,
+        traffic::{FLOWS_MAX, FLOWS_PER_REPORT_MAX, TrafficObservation},
+    },
     id::{FeatureLevel, NodeId, Revision},
-    intention::Action,
     spiffe::Name,
-    traffic::{FLOWS_MAX, FLOWS_PER_REPORT_MAX, TrafficObservation},
 };
 
 use crate::{
@@ -146,7 +148,8 @@ fn a_default_role_cannot_get_management_in_either_order() {
 #[test]
 fn a_stored_default_role_with_management_grants_none_and_blocks_no_deletion() {
     let (mut state, management, mut record) = with_default_role(FeatureLevel(3));
-    let member = carrack_authority::acl::Token { roles: vec![role_id(11)], service_identities: Vec::new(), ..token(5) };
+    let member =
+        carrack_authority::access::acl::Token { roles: vec![role_id(11)], service_identities: Vec::new(), ..token(5) };
     assert_eq!(put(&mut state, &management), Outcome::Done);
     assert!(state.is_operator(&member));
 

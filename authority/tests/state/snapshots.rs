@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, State,
-    acl::Token,
+    access::{acl::Token, intention::Action},
     id::{Digest, NodeId, Revision},
-    intention::Action,
     issuance::{BadIssuance, IssuanceRecord},
-    root::{Ca, Root, RootPhase},
+    roots::root::{Ca, Root, RootPhase},
     state::{InvalidSnapshot, StateHead, StateRecord},
 };
 use proptest::prelude::*;

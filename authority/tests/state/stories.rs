@@ -4,13 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    acl::{NodeIdentity, PolicyId, RoleId, ServiceIdentity, Token},
-    ca_config::CaConfig,
+    access::acl::{NodeIdentity, PolicyId, RoleId, ServiceIdentity, Token},
+    cluster::member::{AdmitServer, ServerCertificate, ServerCertificateRequest},
     id::{Digest, FeatureLevel, NodeId, Revision, Serial},
-    issuance::{Grant, Holder, HolderId, Issuance, Review},
-    issuer::SignedIssuer,
-    member::{AdmitServer, ServerCertificate, ServerCertificateRequest},
-    root::Ca,
+    issuance::{Grant, Holder, HolderId, Issuance, Review, issuer::SignedIssuer},
+    roots::{ca_config::CaConfig, root::Ca},
     spiffe::{Identity, SpiffeId, SpiffePath},
 };
 use uuid::Uuid;
@@ -211,8 +209,10 @@ fn removed_server_cannot_rejoin_with_its_old_id_token_or_store() {
     let announce = Command::AnnounceServer { node: NodeId(2), addresses: addresses("b"), supports };
     story.step_of(2, "under its old id", announce);
     story.step("with its old token", admit_command(admit("b")));
-    let again =
-        carrack_authority::member::JoinToken { secret: digest("join b again"), ..join_token("b", START.plus(HOUR)) };
+    let again = carrack_authority::cluster::member::JoinToken {
+        secret: digest("join b again"),
+        ..join_token("b", START.plus(HOUR))
+    };
     story.step("a new token for b", Command::CreateJoinToken(again));
     let server = AdmitServer { secret: digest("join b again"), ..admit("b") };
     story.step("with its old store", admit_command(server.clone()));
@@ -237,12 +237,12 @@ fn roots_are_published_activated_and_resealed() {
     without_recovery.recovery = None;
     story.step("not to the recovery recipient", publish(new_root("root 1", START, Some(without_recovery))));
     let long = vec![der("above"); 5];
-    story.step("under five certificates", publish(carrack_authority::root::NewRoot { chain: long, ..first() }));
+    story.step("under five certificates", publish(carrack_authority::roots::root::NewRoot { chain: long, ..first() }));
     story.step("well", publish(first()));
     story.step("again", publish(first()));
     story.step(
         "another certificate of it",
-        publish(carrack_authority::root::NewRoot { certificate: der("x"), ..first() }),
+        publish(carrack_authority::roots::root::NewRoot { certificate: der("x"), ..first() }),
     );
     story.step("a second one beside it", publish(new_root("root 2", START, Some(sealed(&[(1, "a")])))));
 
@@ -272,7 +272,7 @@ fn roots_are_published_activated_and_resealed() {
     let revision = revision_of(&story, "root 1");
     story.step(
         "to a alone",
-        reseal(revision, carrack_authority::root::SealedKey { ciphertext: der("new"), ..sealed(&[(1, "a")]) }),
+        reseal(revision, carrack_authority::roots::root::SealedKey { ciphertext: der("new"), ..sealed(&[(1, "a")]) }),
     );
     story.step("to both, as the root was before", reseal(revision - 1, sealed(&[(1, "a"), (2, "b")])));
     story.step("to both", reseal(revision, sealed(&[(1, "a"), (2, "b")])));
@@ -526,9 +526,11 @@ fn tokens_and_policies_are_validated_updated_deleted_and_expired() {
 
     story.title("policies");
     let put = |expected: u64, policy| Command::PutPolicy { expected: Revision(expected), policy };
-    let named = |number, name: &str| carrack_authority::acl::Policy { name: name.into(), ..policy(number) };
-    story
-        .step("a built-in id", put(0, carrack_authority::acl::Policy { id: PolicyId::GLOBAL_MANAGEMENT, ..policy(1) }));
+    let named = |number, name: &str| carrack_authority::access::acl::Policy { name: name.into(), ..policy(number) };
+    story.step(
+        "a built-in id",
+        put(0, carrack_authority::access::acl::Policy { id: PolicyId::GLOBAL_MANAGEMENT, ..policy(1) }),
+    );
     story.step("a built-in name", put(0, named(1, "global-management")));
     story.step("a policy that should exist", put(4, policy(1)));
     story.step("a policy", put(0, policy(1)));
@@ -539,13 +541,13 @@ fn tokens_and_policies_are_validated_updated_deleted_and_expired() {
     story.step("another name", put(revision, named(1, "renamed")));
     story.step("its old name is free", put(0, named(2, "policy-1")));
     let source = "x".repeat((64 << 10) + 1);
-    story.step("rules of more than 64 KiB", put(0, carrack_authority::acl::Policy { source, ..policy(3) }));
+    story.step("rules of more than 64 KiB", put(0, carrack_authority::access::acl::Policy { source, ..policy(3) }));
 
     story.title("tokens");
     let put = |expected: u64, token| Command::PutToken { expected: Revision(expected), token };
     story.step(
         "a reserved accessor",
-        put(0, Token { accessor: carrack_authority::acl::AccessorId::ANONYMOUS, ..token(4) }),
+        put(0, Token { accessor: carrack_authority::access::acl::AccessorId::ANONYMOUS, ..token(4) }),
     );
     story.step("a token with a policy that is not there", put(0, Token { policies: vec![policy_id(9)], ..token(4) }));
     story.step("a token with a role", put(0, Token { roles: vec![RoleId(Uuid::from_u128(9))], ..token(4) }));

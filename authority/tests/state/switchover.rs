@@ -2,11 +2,13 @@
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::{AccessorId, Token},
+    access::acl::{AccessorId, Token},
     id::{FeatureLevel, Revision},
-    mesh::MeshConfirmation,
-    promotion::PromotionLimit,
-    switchover::{FREEZE_MAX, SwitchoverCommand, SwitchoverId},
+    recovery::{
+        promotion::PromotionLimit,
+        switchover::{FREEZE_MAX, SwitchoverCommand, SwitchoverId},
+    },
+    roots::mesh::MeshConfirmation,
 };
 use uuid::Uuid;
 

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use carrack_authority::{
-    Command, Outcome, State, issuance::Issuance, issuer::IssuerPhase, plan::rotate::prune, rotation::RETIRED_MAX,
+    Command, Outcome, State,
+    issuance::{Issuance, issuer::IssuerPhase},
+    plan::rotate::prune,
+    roots::rotation::RETIRED_MAX,
     time::Timestamp,
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_MAX, FLOWS_PER_REPORT_MAX, TrafficObservation},
+    access::traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_MAX, FLOWS_PER_REPORT_MAX, TrafficObservation},
 };
 
 use crate::{

@@ -5,7 +5,7 @@ use std::{fmt::Write, time::Duration};
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State,
     id::NodeId,
-    root::{Ca, RootPhase},
+    roots::root::{Ca, RootPhase},
     time::Timestamp,
 };
 

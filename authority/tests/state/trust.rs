@@ -4,13 +4,13 @@ use carrack_authority::{
     Command, State, WatchKey,
     federation::{KnownServers, Table},
     id::{FeatureLevel, NodeId, Revision},
-    key::{Der, KeyKind, PublicKey},
-    levels::readers::Reader,
-    plan::waits::{Presence, WaitKind, WaitState, jwt_signing_key, waits},
-    trust::{
+    issuance::trust::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, FederatedBundle, JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD,
         JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX, LEVEL_2_BUNDLE_BYTES_MAX,
     },
+    key::{Der, KeyKind, PublicKey},
+    levels::readers::Reader,
+    plan::waits::{Presence, WaitKind, WaitState, jwt_signing_key, waits},
 };
 
 use crate::{

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use carrack_authority::{
-    Command, Outcome, agent::AgentToken, federation::FederationToken, id::Revision, member::JOIN_TOKENS_MAX,
+    Command, Outcome,
+    cluster::{agent::AgentToken, member::JOIN_TOKENS_MAX},
+    federation::FederationToken,
+    id::Revision,
     state::JoinerKind,
 };
 

@@ -4,18 +4,20 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State,
-    crl::subscriber::SubscriberId,
     id::{KeyId, NodeId, Revision},
     issuance::{Holder, HolderId, Issuance},
-    party::{
-        LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_PER_SERVICE_MAX, PartyCommand, PartyDisconnection, PartyId,
-        PartyReport,
-    },
     plan::{
         rotate::{drained_compromised_roots, rotate},
         waits::{Presence, WaitKind, WaitState, waits},
     },
-    rotation::{RotationCause, RotationControl, RotationRequest},
+    revocation::crl::subscriber::SubscriberId,
+    roots::{
+        party::{
+            LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_PER_SERVICE_MAX, PartyCommand, PartyDisconnection, PartyId,
+            PartyReport,
+        },
+        rotation::{RotationCause, RotationControl, RotationRequest},
+    },
     time::Timestamp,
 };
 

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    crl::Crl,
     federation::{Change, Table, next_update},
     id::{FeatureLevel, NodeId},
-    issuer::IssuerReference,
+    issuance::issuer::IssuerReference,
     levels::readers::{Reader, is_readable},
     plan::{
         reissue::{DEFAULT_RENEWAL_RATE, early_renewal_window},
         renew::{OwnIssuerStatus, own_issuers},
         root_crl::{may_publish, next_root_crl},
     },
-    rotation::CLOCK_SKEW,
+    revocation::crl::Crl,
+    roots::rotation::CLOCK_SKEW,
 };
 
 use crate::{

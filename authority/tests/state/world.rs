@@ -4,17 +4,23 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State,
-    acl::{AccessorId, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token},
-    ca_config::CaConfig,
+    access::{
+        acl::{AccessorId, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token},
+        intention::{Action, Effect, Intention, Party, Permission, permission::PathTest},
+    },
+    cluster::member::{Addresses, AdmitServer, JoinToken, Member},
     command::Bootstrap,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
-    intention::{Action, Effect, Intention, Party, Permission, permission::PathTest},
-    issuance::{Grant, Holder, HolderId, Issuance, ServedPod},
-    issuer::{IssuerRequest, SignedIssuer},
+    issuance::{
+        Grant, Holder, HolderId, Issuance, ServedPod,
+        issuer::{IssuerRequest, SignedIssuer},
+    },
     key::{Der, KeyKind},
-    member::{Addresses, AdmitServer, JoinToken, Member},
-    root::{Ca, CrossCert, NewRoot, SealedKey},
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    roots::{
+        ca_config::CaConfig,
+        root::{Ca, CrossCert, NewRoot, SealedKey},
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     time::Timestamp,
 };

@@ -10,9 +10,9 @@ use std::{
 
 use carrack_authority::{
     Entry, Proposal, WatchKey,
-    acl::{AccessorId, PolicyId, Token},
+    access::acl::{AccessorId, PolicyId, Token},
+    cluster::member::Addresses,
     id::{Digest, FeatureLevel, NodeId},
-    member::Addresses,
     time::Timestamp,
 };
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};

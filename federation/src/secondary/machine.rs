@@ -11,11 +11,13 @@ use carrack_authority::{
     backoff::Backoff,
     federation::{Change, Cursor, Datacenter, DatacenterInfo, ReplicationUpdate, Table},
     id::{FeatureLevel, NodeId, Revision},
-    issuer::SignedIssuer,
+    issuance::issuer::SignedIssuer,
     key::Der,
-    plan::sign::{SignIssuer, requested_issuers},
-    plan::waits::{Presence, Waits},
-    rotation::{PROGRESS_REPORT_INTERVAL, RotationProgress},
+    plan::{
+        sign::{SignIssuer, requested_issuers},
+        waits::{Presence, Waits},
+    },
+    roots::rotation::{PROGRESS_REPORT_INTERVAL, RotationProgress},
     time::Timestamp,
     x509::{
         CertificateFacts,

@@ -12,7 +12,7 @@ use carrack_authority::{
     federation::{Cursor, Datacenter, Table},
     id::{FeatureLevel, NodeId, Revision},
     plan::renew::RECHECK_INTERVAL,
-    root::Ca,
+    roots::root::Ca,
 };
 use futures::StreamExt;
 use tokio::{

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use carrack_authority::{
     State,
     id::NodeId,
-    takeover::{GenerationCertificate, LostServers, Takeover},
+    recovery::takeover::{GenerationCertificate, LostServers, Takeover},
     x509::{CertificateFacts, signature::verify_ecdsa_sha256},
 };
 use futures::future::{BoxFuture, join, join_all};

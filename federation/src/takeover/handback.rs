@@ -7,7 +7,7 @@ use carrack_authority::{
     State,
     id::FeatureLevel,
     levels::{EXPOSURE, TAKEOVER, TOMBSTONES, WITHDRAWN_ISSUERS, readers::is_readable},
-    takeover::{HANDBACK_HOLD_MAX, HandbackPart},
+    recovery::takeover::{HANDBACK_HOLD_MAX, HandbackPart},
 };
 use futures::future::BoxFuture;
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{Rejection, State, federation::Datacenter, levels::TAKEOVER, root::Root, spiffe::Name};
+use carrack_authority::{Rejection, State, federation::Datacenter, levels::TAKEOVER, roots::root::Root, spiffe::Name};
 use futures::future::{BoxFuture, join, join_all};
 use tokio::time::timeout;
 

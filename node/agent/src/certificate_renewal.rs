@@ -9,7 +9,7 @@ use carrack_authority::{
     backoff::Backoff,
     id::KeyId,
     plan::renew::renew_at,
-    root::RootPhase,
+    roots::root::RootPhase,
     time::Timestamp,
     x509::{CertificateFacts, dns_name::LOCALHOST, pem, request::RequestedName},
 };

@@ -4,7 +4,7 @@ use std::{fmt::Display, time::Duration};
 
 use carrack_authority::{
     spiffe::Identity,
-    stable_text::{ACL_NOT_FOUND, NAMESPACE_PREFIX, NOT_FOUND_SUFFIX, PERMISSION_DENIED, RATE_LIMITED},
+    text::stable_text::{ACL_NOT_FOUND, NAMESPACE_PREFIX, NOT_FOUND_SUFFIX, PERMISSION_DENIED, RATE_LIMITED},
     x509::csr::CsrError,
 };
 use carrack_client::error_reason::ErrorReason;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     id::{KeyId, Serial},
     revocation::{REVOCATIONS_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer},
-    root::{ROOTS_MAX, Root, RootPhase},
+    roots::root::{ROOTS_MAX, Root, RootPhase},
     time::Timestamp,
 };
 use carrack_proto::convert::agent::{BundleUpdate, RevokedLeaves};
@@ -96,7 +96,7 @@ impl KnownRevocations {
 mod tests {
     use carrack_authority::{
         key::{Der, KeyKind},
-        root::NewRoot,
+        roots::root::NewRoot,
     };
 
     use super::*;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use carrack_authority::{
-    acl::AccessorId, backoff::Backoff, id::KeyId, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name,
+    access::acl::AccessorId, backoff::Backoff, id::KeyId, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name,
     time::Timestamp,
 };
 use carrack_base::{

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::{KeyId, Revision, Serial},
     key::Der,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},

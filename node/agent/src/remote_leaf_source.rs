@@ -8,10 +8,10 @@ use std::{
 };
 
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::Revision,
     key::{Der, KeyKind},
-    root::RootPhase,
+    roots::root::RootPhase,
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::{

@@ -20,11 +20,11 @@ use std::{
 };
 
 use carrack_authority::{
+    access::intention::bounds::DESTINATION_BYTES_MAX,
     backoff::Backoff,
-    crl::Crl,
     id::{FeatureLevel, Revision},
-    intention::bounds::DESTINATION_BYTES_MAX,
     key::Der,
+    revocation::crl::Crl,
     spiffe::Name,
     x509::validity::Validity,
 };

@@ -22,14 +22,15 @@ use std::{
 };
 
 use carrack_authority::{
-    acl::{AccessorId, token::secret_digest},
+    access::{
+        acl::{AccessorId, token::secret_digest},
+        intention::IntentionsBySource,
+    },
     id::{Digest, KeyId, Revision, Serial},
-    intention::IntentionsBySource,
     key::Der,
-    party::LoadedTrust,
-    root::Root,
+    roots::{party::LoadedTrust, root::Root},
     spiffe::Name,
-    stable_text::ACL_NOT_FOUND,
+    text::stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
 use carrack_base::{

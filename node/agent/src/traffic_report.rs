@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::traffic::FLOWS_PER_REPORT_MAX;
+use carrack_authority::access::traffic::FLOWS_PER_REPORT_MAX;
 use carrack_base::{
     grpc_client::{call_with_timeout, failure_reason},
     log,

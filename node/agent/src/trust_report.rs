@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{
+use carrack_authority::roots::{
     party::{LoadedTrust, REPORT_INTERVAL},
     root::RootPhase,
 };

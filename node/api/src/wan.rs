@@ -16,11 +16,10 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
+    issuance::trust::JwtKey,
     levels::readers::{Reader, level_from_wire},
-    mesh::ProxyAnnouncement,
-    partners::BundleHost,
-    promotion::PromotionLimit,
-    trust::JwtKey,
+    recovery::promotion::PromotionLimit,
+    roots::{mesh::ProxyAnnouncement, partners::BundleHost},
     x509::ServerId,
 };
 use carrack_base::{

@@ -34,11 +34,11 @@ use std::{
     time::Duration,
 };
 
-pub use carrack_authority::duration;
+pub use carrack_authority::text::duration;
 use carrack_authority::{
-    ca_config::CaConfig,
-    intention::Action,
+    access::intention::Action,
     key::KeyKind,
+    roots::ca_config::CaConfig,
     spiffe::{Name, TrustDomain},
 };
 pub use formation::{FormationSettings, local_address_for, trust_domain_problem};

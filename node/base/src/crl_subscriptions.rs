@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use carrack_authority::{
     backoff::Backoff,
-    crl::{Crl, TrustedSigners, subscriber::SubscriberId},
     id::{KeyId, Revision},
+    revocation::crl::{Crl, TrustedSigners, subscriber::SubscriberId},
     time::Timestamp,
     x509::pem,
 };

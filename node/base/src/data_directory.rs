@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use carrack_authority::{formation::Commitment, id::StoreId};
+use carrack_authority::{cluster::formation::Commitment, id::StoreId};
 use carrack_ports::Files;
 use carrack_raft::OpenEngine;
 use uuid::Uuid;

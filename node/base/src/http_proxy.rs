@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use reqwest::{ClientBuilder, Proxy, Url};
 
 use crate::address::{Address, url_warning};

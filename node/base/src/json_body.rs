@@ -8,7 +8,7 @@ mod deserializer;
 
 use std::collections::BTreeMap;
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

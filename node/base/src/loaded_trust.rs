@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     id::KeyId,
     key::Der,
-    party::{LoadedTrust, REPORTED_ROOTS_MAX},
+    roots::party::{LoadedTrust, REPORTED_ROOTS_MAX},
     x509::CertificateFacts,
 };
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 //! Several causes share one error code, and released codes cannot change. So a second header carries the specific
 //! cause.
 
-use carrack_authority::stable_text::{
+use carrack_authority::text::stable_text::{
     ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BINDING_RULE_TEST, BOOTSTRAP_NOT_ALLOWED, BOOTSTRAP_NOT_LOCAL, HALTED,
     INTENTION_NOT_FOUND, NAMESPACE_PREFIX, NO_LEADER, NO_SERVER_REACHABLE, NOT_FOUND_SUFFIX, PLATFORM_AUTH_METHOD,
     PLATFORM_KEYS, REVISION_CHANGED, REVISION_EXPECTED, UNKNOWN_ROUTE, without_denied_prefix,

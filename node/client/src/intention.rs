@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use carrack_authority::intention::AuthorizationResult;
-pub use carrack_authority::intention::{EntryDraft, JwtDraft, PermissionDraft, SourceDraft};
+use carrack_authority::access::intention::AuthorizationResult;
+pub use carrack_authority::access::intention::{EntryDraft, JwtDraft, PermissionDraft, SourceDraft};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

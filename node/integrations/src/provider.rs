@@ -20,11 +20,13 @@ use std::{fmt, time::Duration};
 
 use carrack_authority::{
     State,
-    external_ca::RequestedRoot,
     id::{KeyId, NodeId, Serial},
+    issuance::leaf::NamesInUse,
     key::{Der, KeyKind},
-    leaf::NamesInUse,
-    root::{CrossCert, NewRoot, Root},
+    roots::{
+        external_ca::RequestedRoot,
+        root::{CrossCert, NewRoot, Root},
+    },
     spiffe::{Name, TrustDomain},
     state::Cluster,
     time::Timestamp,

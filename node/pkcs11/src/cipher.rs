@@ -1,6 +1,6 @@
 //! Encrypts and decrypts small values with an AES key in an HSM token, in Galois/Counter Mode (GCM).
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use cryptoki::{
     error::Error,
     mechanism::{Mechanism, aead::GcmParams},

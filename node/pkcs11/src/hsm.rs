@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use carrack_authority::{
     key::{KeyKind, PublicKey},
-    redacted::Redacted,
+    text::redacted::Redacted,
 };
 use cryptoki::{
     object::{Attribute, ObjectClass, ObjectHandle},

@@ -3,7 +3,7 @@
 
 use carrack_authority::{
     key::{KeyKind, PublicKey},
-    redacted::Redacted,
+    text::redacted::Redacted,
 };
 use cryptoki::{
     error::Error,

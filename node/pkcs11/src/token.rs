@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use cryptoki::{
     error::{Error, RvError},
     mechanism::MechanismType,

@@ -14,8 +14,8 @@ use std::{
 
 use carrack_authority::{
     id::Serial,
+    issuance::leaf::{LeafIssuer, LeafProfile},
     key::{Der, KeyKind, PublicKey, Signer},
-    leaf::{LeafIssuer, LeafProfile},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     time::Timestamp,
     x509::{

@@ -2,7 +2,7 @@
 
 use std::{error::Error, io};
 
-use carrack_authority::{error_text::variant_words, time::Timestamp};
+use carrack_authority::{text::error_text::variant_words, time::Timestamp};
 use rustls::{AlertDescription, CertificateError};
 use tonic::Status;
 

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{State, acme::AcmeCredential, levels::ACME};
+use carrack_authority::{State, access::acme::AcmeCredential, levels::ACME};
 use carrack_base::{config::HostPort, jwt::flattened::hmac_sha256, tls::identity::ServerIdentity};
 use carrack_ports::error_chain::format_chain;
 use serde_json::{Value, json};

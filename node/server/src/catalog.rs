@@ -19,8 +19,8 @@ use std::{
 
 use carrack_authority::{
     Rejection, State,
-    agent::Agent,
     catalog::{Instance, InstanceKey, NodeResult, NodeUpdate},
+    cluster::agent::Agent,
     id::{Digest, Revision},
 };
 use carrack_raft::{ProposeError, ReadError};

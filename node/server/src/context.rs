@@ -10,8 +10,8 @@ use std::{
 };
 
 use carrack_authority::{
+    access::intention::DefaultPolicy,
     id::NodeId,
-    intention::DefaultPolicy,
     plan::waits::Presence,
     spiffe::{Name, TrustDomain},
     time::Timestamp,

@@ -26,7 +26,7 @@ pub mod switchover;
 
 use std::sync::Arc;
 
-use carrack_authority::{Command, State, acl::AccessorId, spiffe::Name, time::Timestamp};
+use carrack_authority::{Command, State, access::acl::AccessorId, spiffe::Name, time::Timestamp};
 use carrack_raft::{AppliedState, ProposalResult};
 use futures::future::BoxFuture;
 use uuid::Uuid;

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{duration, spiffe::Name};
+use carrack_authority::{spiffe::Name, text::duration};
 use carrack_base::{local_sockets::UnixSockets, telemetry::hardening::harden_process};
 use carrack_proxy::{
     CheckUrl, DeregisterError, ProxyOptions, RegistrationOptions, RegistrationSelector, Remotes, UpstreamTarget,

@@ -7,8 +7,10 @@ use carrack_authority::{
     id::{FeatureLevel, Revision},
     key::KeyKind,
     plan::rotate::due_rotation,
-    root::Root,
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationControl, RotationRequest},
+    roots::{
+        root::Root,
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationControl, RotationRequest},
+    },
     time::Timestamp,
 };
 use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};

@@ -2,11 +2,11 @@
 
 use carrack_authority::{
     Command, Outcome,
-    agent::AgentToken,
     catalog::{
         Check, CheckKind, CheckStatus, Definition, Instance, InstanceChange, InstanceKind, NodeChange, NodeEvent,
         NodeResult, NodeUpdate, ProxyTarget,
     },
+    cluster::agent::AgentToken,
     id::{Digest, FeatureLevel, Revision},
     levels::readers::Reader,
     spiffe::Name,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command,
+    access::import::{ImportStep, Migration},
     id::KeyId,
-    import::{ImportStep, Migration},
 };
 use carrack_server::consul::ConsulExport;
 use serde_json::{Value, json};

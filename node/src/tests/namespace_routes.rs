@@ -2,7 +2,7 @@
 //! them.
 
 use carrack_api::http::routes::{NamespaceUse, ROUTES};
-use carrack_authority::{Command, spiffe::Name, traffic::TrafficObservation};
+use carrack_authority::{Command, access::traffic::TrafficObservation, spiffe::Name};
 use serde_json::{Value, json};
 use tokio::time::{Duration, Instant};
 

@@ -7,7 +7,7 @@ use carrack_api::http::{
     },
     routes::{ROUTES, Route},
 };
-use carrack_authority::acl::token::secret_digest;
+use carrack_authority::access::acl::token::secret_digest;
 use serde_json::json;
 use uuid::Uuid;
 

@@ -3,8 +3,8 @@
 
 use carrack_authority::{
     Command,
+    access::login::{AuthMethod, BindKind, BindingRule, NamespaceRule},
     id::{FeatureLevel, Revision},
-    login::{AuthMethod, BindKind, BindingRule, NamespaceRule},
     spiffe::Name,
 };
 use serde_json::{Value, json};

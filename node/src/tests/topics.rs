@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{acl::token::secret_digest, spiffe::Name};
+use carrack_authority::{access::acl::token::secret_digest, spiffe::Name};
 use carrack_proto::agent::follow_response::Update;
 use carrack_server::agent_feed::topics::{Subscriptions, Topic, TopicValue};
 use serde_json::json;

@@ -1,12 +1,12 @@
 //! Runs a server with an empty data directory until it has joined or founded a datacenter with the shared join secret.
-//! `carrack_authority::formation` makes the decisions.
+//! `carrack_authority::cluster::formation` makes the decisions.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use carrack_api::grpc;
 use carrack_authority::{
     backoff::Backoff,
-    formation::{Commitment, EmptyServer, FormationStep, plan},
+    cluster::formation::{Commitment, EmptyServer, FormationStep, plan},
     id::StoreId,
     x509::{
         pem,

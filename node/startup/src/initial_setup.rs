@@ -5,8 +5,8 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    acl::{AccessorId, Token},
-    formation::{initial_quorum, may_create_ca},
+    access::acl::{AccessorId, Token},
+    cluster::formation::{initial_quorum, may_create_ca},
     id::Revision,
 };
 use carrack_base::{config::FormationSettings, input_file::read_text, log};

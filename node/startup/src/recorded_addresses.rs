@@ -1,6 +1,6 @@
 //! Lets a server that restarts without an advertised address reuse the address that its datacenter has recorded.
 
-use carrack_authority::{Command, member::Addresses};
+use carrack_authority::{Command, cluster::member::Addresses};
 use carrack_base::{
     config::{Advertise, HostPort},
     data_directory::NodeIdentity,

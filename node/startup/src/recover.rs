@@ -7,9 +7,9 @@ use std::{
 
 use carrack_authority::{
     State,
+    cluster::member::Addresses,
     id::{NodeId, StoreId},
-    member::Addresses,
-    root::NewRoot,
+    roots::root::NewRoot,
     spiffe::Name,
 };
 use carrack_base::{

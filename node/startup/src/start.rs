@@ -8,8 +8,8 @@ use std::{
 
 use carrack_api::wan::{WanParts, WanService};
 use carrack_authority::{
-    intention::{Action, DefaultPolicy},
-    member::Addresses,
+    access::intention::{Action, DefaultPolicy},
+    cluster::member::Addresses,
 };
 use carrack_base::{
     config::Config,

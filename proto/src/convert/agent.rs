@@ -7,15 +7,17 @@ use std::{
 
 use bytes::Bytes;
 use carrack_authority::{
-    acl::{AccessorId, Rule, resolve::Authorizer, rules::Resource},
+    access::{
+        acl::{AccessorId, Rule, resolve::Authorizer, rules::Resource},
+        intention::{Action, DefaultPolicy, Intention},
+        traffic::TrafficObservation,
+    },
     id::{KeyId, Revision, Serial},
-    intention::{Action, DefaultPolicy, Intention},
     key::{Der, PublicKey},
     revocation::{Revocations, RevokedIssuer, RevokedIssuers},
-    root::{CrossCert, NewRoot, Root, RootPhase},
+    roots::root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::{Name, TrustDomain},
     time::Timestamp,
-    traffic::TrafficObservation,
     x509::CertificateFacts,
 };
 use prost::Message;

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use carrack_authority::{
-    crl::{
+    levels::CRLS,
+    revocation::crl::{
         Crl,
         sync::{CrlInventory, CrlItem},
     },
-    levels::CRLS,
     time::Timestamp,
 };
 

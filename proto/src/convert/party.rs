@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use carrack_authority::{
     id::KeyId,
-    party::{LoadedTrust, REPORTED_ROOTS_MAX},
+    roots::party::{LoadedTrust, REPORTED_ROOTS_MAX},
 };
 
 use crate::agent;

@@ -15,14 +15,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use carrack_authority::{
-    acl::{AccessorId, PolicyId},
-    ca_config::CaConfig,
+    access::{
+        acl::{AccessorId, PolicyId},
+        intention::IntentionKey,
+    },
     federation::{CaTable, Change, Cursor, Datacenter, EmergencyControls, KnownDatacenter, KnownServers, Page, Table},
     id::{KeyId, NodeId, Revision, Serial},
-    intention::IntentionKey,
     key::{Der, PublicKey},
     revocation::{Revocation, RevokedIssuer},
-    root::{CrossCert, NewRoot, Root, RootPhase},
+    roots::{
+        ca_config::CaConfig,
+        root::{CrossCert, NewRoot, Root, RootPhase},
+    },
     spiffe::Name,
     time::Timestamp,
 };

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use carrack_authority::{
-    crl::{Crl, CrlRecord},
     id::Serial,
     key::{CERTIFICATE_BYTES_MAX, Der},
-    revocation::REVOCATIONS_MAX,
+    revocation::{
+        REVOCATIONS_MAX,
+        crl::{Crl, CrlRecord},
+    },
     time::Timestamp,
     x509::crl::CRL_BYTES_MAX,
 };

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use carrack_authority::{
-    crl::{CRLS_MAX, Crl, CrlRecord},
     id::KeyId,
     key::Der,
-    root::NewRoot,
+    revocation::crl::{CRLS_MAX, Crl, CrlRecord},
+    roots::root::NewRoot,
     time::Timestamp,
     x509::crl::CrlError,
 };

@@ -1,7 +1,7 @@
 //! A server's side of a list: the encoded updates of one version, which all streams share.
 
 use bytes::Bytes;
-use carrack_authority::{crl::CrlRecord, id::Revision};
+use carrack_authority::{id::Revision, revocation::crl::CrlRecord};
 use prost::Message;
 
 use super::{DELTAS_MAX, delta::diff, document};

@@ -152,7 +152,7 @@ pub enum DecodeError {
         newest: u16,
     },
     /// The envelope holds a different kind of payload than the caller expected.
-    #[error("the stored record is of kind {found}, but {} was expected", carrack_authority::error_text::variant_words(.expected))]
+    #[error("the stored record is of kind {found}, but {} was expected", carrack_authority::text::error_text::variant_words(.expected))]
     WrongKind {
         /// The kind number in the header.
         found: u8,

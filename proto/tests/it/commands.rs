@@ -28,22 +28,28 @@ use std::{collections::BTreeSet, fmt::Debug, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, WatchKey,
-    acl::{
+    access::acl::{
         AccessorId, NodeIdentity, Policy, PolicyId, RoleId, Rule, ServiceIdentity, Token,
         rules::{Access, Resource, Scope},
     },
-    ca_config::{BadCaConfig, CaConfig, StoredCaConfig},
+    cluster::member::{
+        Addresses, AdmitServer, JoinToken, Member, RemovedMember, ServerCertificate, ServerCertificateRequest,
+    },
     command::Bootstrap,
     federation::{
         AdmitDatacenter, CaTable, Change, Cursor, Datacenter, DatacenterInfo, FederationToken, KnownDatacenter,
         KnownServers, Page, RemoteIssuer, ReplicationProgress, ReplicationUpdate, Table,
     },
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
-    issuance::{Grant, Holder, HolderId, Issuance, IssuanceRecord, Review},
-    issuer::{Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
+    issuance::{
+        Grant, Holder, HolderId, Issuance, IssuanceRecord, Review,
+        issuer::{Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
+    },
     key::{Der, KeyKind},
-    member::{Addresses, AdmitServer, JoinToken, Member, RemovedMember, ServerCertificate, ServerCertificateRequest},
-    root::{Ca, CrossCert, NewRoot, Root, RootPhase, SealedKey},
+    roots::{
+        ca_config::{BadCaConfig, CaConfig, StoredCaConfig},
+        root::{Ca, CrossCert, NewRoot, Root, RootPhase, SealedKey},
+    },
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::{Cluster, StateHead, StateRecord},
     time::Timestamp,
@@ -278,7 +284,7 @@ fn commands() -> Vec<Command> {
             config: config(),
             rotation_period: Some(Duration::from_secs(70)),
             rotation: Some(Box::new(rotations::request(
-                carrack_authority::rotation::RotationCause::Configuration,
+                carrack_authority::roots::rotation::RotationCause::Configuration,
                 rotations::generated_root(),
             ))),
         },

@@ -3,11 +3,11 @@
 
 use carrack_authority::{
     Command, Entry, Proposal, State,
+    cluster::member::{Addresses, Member},
     command::Bootstrap,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, StoreId},
     key::{Der, KeyKind},
-    member::{Addresses, Member},
-    root::NewRoot,
+    roots::root::NewRoot,
     state::StateRecord,
     time::Timestamp,
 };

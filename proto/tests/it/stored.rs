@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     command::{Command, Entry, Proposal},
     id::{Digest, KeyId, NodeId, Serial, StoreId},
     issuance::{Grant, Holder, HolderId, Issuance},

@@ -4,30 +4,35 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{
-    acl::{
-        AccessorId, NodeIdentity, Policy, PolicyId, Rule, ServiceIdentity, Token,
-        rules::{Access, Resource, Scope},
+    access::{
+        acl::{
+            AccessorId, NodeIdentity, Policy, PolicyId, Rule, ServiceIdentity, Token,
+            rules::{Access, Resource, Scope},
+        },
+        intention::{
+            Action, Effect, Intention, IntentionKey, Party, Pattern, Permission,
+            permission::{ClaimTest, HeaderTest, JwtProvider, JwtRequirement, Method, PathTest, ValueTest},
+        },
     },
-    ca_config::CaConfig,
-    ca_config::LeafLifetimes,
     federation::{
         CaTable, Change, Cursor, Datacenter, EmergencyControls, IstioAnchors, KnownDatacenter, KnownServers, Page,
         RotationSettings, Table,
     },
     id::{Digest, KeyId, NodeId, Revision},
-    intention::{
-        Action, Effect, Intention, IntentionKey, Party, Pattern, Permission,
-        permission::{ClaimTest, HeaderTest, JwtProvider, JwtRequirement, Method, PathTest, ValueTest},
+    issuance::{
+        service_names::ServiceNames,
+        trust::{BundleEndpoint, BundleProfile, FederatedBundle, JwtKey},
     },
     key::{Der, KeyKind, PublicKey},
-    mesh::LinkerdAnchors,
     revocation::RevokedIssuer,
-    root::{CrossCert, NewRoot, Root, RootPhase},
-    rotation::TaintedRoot,
-    service_names::ServiceNames,
+    roots::{
+        ca_config::{CaConfig, LeafLifetimes},
+        mesh::LinkerdAnchors,
+        root::{CrossCert, NewRoot, Root, RootPhase},
+        rotation::TaintedRoot,
+    },
     spiffe::Name,
     time::Timestamp,
-    trust::{BundleEndpoint, BundleProfile, FederatedBundle, JwtKey},
 };
 use carrack_proto::{
     convert::wan::{follow_response_from_wire, follow_response_to_wire, table_from_wire, table_to_wire},

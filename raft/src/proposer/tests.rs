@@ -1,9 +1,9 @@
 //! Batching, expiry and retries of proposals.
 
 use carrack_authority::{
+    cluster::member::Addresses,
     command::{Entry, Proposal},
     id::FeatureLevel,
-    member::Addresses,
     time::Timestamp,
 };
 

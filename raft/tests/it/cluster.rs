@@ -15,12 +15,11 @@ use std::{
 };
 
 use carrack_authority::{
-    ca_config::CaConfig,
+    cluster::member::{Addresses, Member},
     command::{Bootstrap, Command},
     id::{FeatureLevel, KeyId, NodeId, StoreId},
     key::{Der, KeyKind},
-    member::{Addresses, Member},
-    root::NewRoot,
+    roots::{ca_config::CaConfig, root::NewRoot},
     spiffe::Name,
     time::Timestamp,
 };

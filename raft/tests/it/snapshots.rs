@@ -4,7 +4,7 @@ use std::{os::unix::fs::PermissionsExt, time::Duration};
 
 use carrack_authority::{
     Command,
-    acl::{
+    access::acl::{
         Policy, PolicyId,
         policy::RULES_BYTES_MAX,
         rules::{Access, RULES_MAX, Resource, Rule, Scope},

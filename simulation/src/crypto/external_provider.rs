@@ -10,7 +10,7 @@ use std::{
 use carrack_authority::{
     id::{KeyId, Serial},
     key::{Der, Signer},
-    root::{CrossCert, NewRoot, Root},
+    roots::root::{CrossCert, NewRoot, Root},
     x509::{
         authority::{CertificateAuthority, SignedCertificate},
         certificate::{

@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::{KeyId, NodeId},
-    issuance::Grant,
-    issuer::IssuerPhase,
-    root::Ca,
-    rotation::RotationCause,
+    issuance::{Grant, issuer::IssuerPhase},
+    roots::{root::Ca, rotation::RotationCause},
 };
 use carrack_raft::MembershipId;
 

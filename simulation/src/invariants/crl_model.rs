@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     Outcome, State,
-    crl::subscriber::SubscriberId,
     id::{KeyId, NodeId, Revision, Serial},
+    revocation::crl::subscriber::SubscriberId,
     spiffe::Name,
     time::Timestamp,
     x509::CertificateFacts,

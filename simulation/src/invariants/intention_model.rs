@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     State,
-    intention::{Effect, Party},
+    access::intention::{Effect, Party},
 };
 
 /// The allow or deny action of every intention, keyed by destination and source. `*` matches every service.

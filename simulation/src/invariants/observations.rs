@@ -10,7 +10,7 @@ use std::sync::{
 use bytes::Bytes;
 use carrack_authority::{
     State,
-    acl::AccessorId,
+    access::acl::AccessorId,
     command::Entry,
     id::{KeyId, Serial},
     key::Der,

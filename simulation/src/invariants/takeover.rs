@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::{KeyId, Serial},
     key::Der,
-    root::RootPhase,
+    roots::root::RootPhase,
     spiffe::TrustDomain,
     state::{StateRecord, survival::Handback},
     time::Timestamp,

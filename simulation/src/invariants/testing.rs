@@ -9,7 +9,7 @@ use std::{
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State,
-    acl::{AccessorId, ServiceIdentity, Token},
+    access::acl::{AccessorId, ServiceIdentity, Token},
     catalog::{Definition, Instance, InstanceKind},
     id::{Digest, KeyId, NodeId, Revision, Serial, StoreId},
     issuance::{Grant, Holder, HolderId, Issuance},

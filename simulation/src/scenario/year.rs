@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{ca_config::CaConfig, key::KeyKind};
+use carrack_authority::{key::KeyKind, roots::ca_config::CaConfig};
 use carrack_base::config::RaftSettings;
 
 use super::{FederationScenario, MeshScenario, ROOT_TTL, Scenario};

@@ -5,15 +5,19 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State,
-    acl::{AccessorId, PolicyId, Token},
-    ca_config::CaConfig,
+    access::acl::{AccessorId, PolicyId, Token},
+    cluster::member::{Addresses, Member},
     command::Bootstrap,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
-    issuance::{Grant, Holder, HolderId, Issuance},
-    issuer::{IssuerRequest, SignedIssuer},
+    issuance::{
+        Grant, Holder, HolderId, Issuance,
+        issuer::{IssuerRequest, SignedIssuer},
+    },
     key::{Der, KeyKind},
-    member::{Addresses, Member},
-    root::{BUILTIN, Ca, NewRoot},
+    roots::{
+        ca_config::CaConfig,
+        root::{BUILTIN, Ca, NewRoot},
+    },
     spiffe::{Identity, Name, SpiffeId},
     state::Cluster,
     time::Timestamp,

@@ -4,8 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     Command, State,
-    acl::annotations::{AclObject, WrittenForm},
-    import::{ImportChange, ImportStep, Migration},
+    access::{
+        acl::annotations::{AclObject, WrittenForm},
+        import::{ImportChange, ImportStep, Migration},
+    },
 };
 use rand::RngExt;
 use uuid::Uuid;

@@ -7,8 +7,10 @@ use carrack_authority::{
     id::KeyId,
     key::KeyKind,
     plan::{restore, rotate::prune},
-    root::{BUILTIN, Ca},
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    roots::{
+        root::{BUILTIN, Ca},
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
     time::Timestamp,
 };
 use rand::RngExt;

@@ -5,15 +5,15 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    agent::LaggingAgents,
+    access::login::{AuthMethod, KUBERNETES, PodBundle},
+    cluster::agent::LaggingAgents,
     id::Revision,
     issuance::{Grant, HolderId, ServiceAccount},
-    login::{AuthMethod, KUBERNETES, PodBundle},
     plan::{
         rotate::{RotationStep, rotate},
         waits::{Presence, Waits},
     },
-    root::Root,
+    roots::root::Root,
 };
 use rand::RngExt;
 

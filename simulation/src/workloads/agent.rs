@@ -173,7 +173,7 @@ impl AgentWorker {
     pub(crate) fn report_served(
         &self,
         what: &str,
-        token: Option<carrack_authority::acl::AccessorId>,
+        token: Option<carrack_authority::access::acl::AccessorId>,
         requested_at: u64,
     ) {
         let datacenter = self.agent.datacenter;

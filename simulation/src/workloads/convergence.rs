@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     State,
-    acl::{self, Policy, Token},
+    access::{
+        acl::{self, Policy, Token},
+        intention::Intention,
+    },
     federation::{Datacenter, Table},
     id::{FeatureLevel, KeyId, Revision},
-    intention::Intention,
+    issuance::service_names::AssignedNames,
     levels::{
         EXPOSURE, ROLES, SERVICE_NAMES,
         readers::{is_readable, is_token_readable},
     },
     revocation::Revocation,
-    root::{Root, RootPhase},
-    service_names::AssignedNames,
+    roots::root::{Root, RootPhase},
     time::Timestamp,
 };
 

@@ -2,7 +2,7 @@
 //! They must survive snapshots, snapshot transfers and restarts like any other record. A server that cannot persist
 //! them violates `accepted_fits_a_snapshot`.
 
-use carrack_authority::acl::policy::RULES_BYTES_MAX;
+use carrack_authority::access::acl::policy::RULES_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::{RESPONSE_TIMEOUT, Worker};

@@ -12,7 +12,7 @@ mod theft;
 use std::{sync::Arc, time::Duration};
 
 use carrack_agent::enroll::agent_token::AgentTokenText;
-use carrack_authority::{issuer::IssuerPhase, time::format_go_duration, x509::pem};
+use carrack_authority::{issuance::issuer::IssuerPhase, time::format_go_duration, x509::pem};
 use carrack_server::enroll::{
     federation_token::FederationTokenText, join_token::JoinTokenText, one_time_token::TOKEN_TTL_DEFAULT,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     State,
-    issuer::Issuer,
+    issuance::issuer::Issuer,
     plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
     time::Timestamp,
 };

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     key::{Der, KeyKind, Signer},
-    mesh::MeshKind,
+    roots::mesh::MeshKind,
     spiffe::Identity,
     x509::{RequestedName, build_csr, pem},
 };

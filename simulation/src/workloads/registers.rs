@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, Outcome as Decision, Rejection,
-    acl::{Policy, PolicyId},
+    access::acl::{Policy, PolicyId},
     id,
 };
 use carrack_raft::ProposeError;

@@ -9,7 +9,7 @@ use carrack_authority::{
     State,
     id::{KeyId, Revision},
     key::Der,
-    rotation::{Rotation, RotationCause},
+    roots::rotation::{Rotation, RotationCause},
     time::Timestamp,
     x509::CertificateFacts,
 };

@@ -7,8 +7,8 @@ use std::{error::Error, fs, path::Path, sync::Arc, time::Duration};
 
 use carrack_authority::{
     id::Serial,
+    issuance::leaf::{LeafIssuer, LeafProfile},
     key::{Der, Signer},
-    leaf::{LeafIssuer, LeafProfile},
     spiffe::{Identity, Name, SpiffeId},
     x509::{
         CertificateAuthority, CsrLimits, RequestedName, VerifiedCsr, VerifiedIssuerCsr, build_csr,

@@ -6,9 +6,9 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_authority::{
     Command,
-    crl::Crl,
     id::{Digest, Serial},
     key::{Der, Signer},
+    revocation::crl::Crl,
     spiffe::{Name, SpiffeId},
     state::StateRecord,
     x509::{crl::CrlContents, pem},

@@ -3,7 +3,7 @@
 #![no_main]
 
 use carrack_authority::{
-    acl::{hcl, parse_namespaced_rules, parse_rules, policy::RULES_BYTES_MAX},
+    access::acl::{hcl, parse_namespaced_rules, parse_rules, policy::RULES_BYTES_MAX},
     spiffe::Name,
 };
 use carrack_fuzz::accepted;

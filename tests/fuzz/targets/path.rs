@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use carrack_authority::intention::canonical_path;
+use carrack_authority::access::intention::canonical_path;
 use carrack_fuzz::accepted;
 use libfuzzer_sys::fuzz_target;
 

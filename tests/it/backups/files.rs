@@ -9,9 +9,9 @@ use std::{
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, PolicyId, Token},
+    access::acl::{AccessorId, PolicyId, Token},
     id::{Digest, FeatureLevel},
-    root::{Ca, Root},
+    roots::root::{Ca, Root},
     state::StateRecord,
     x509::server::{ServerRootProfile, create_server_root},
 };

@@ -1,6 +1,6 @@
 //! A value that is not a token's secret grants no access over HTTP or gRPC.
 
-use carrack_authority::acl::token::secret_digest;
+use carrack_authority::access::acl::token::secret_digest;
 use carrack_tests::{
     csr::{CsrKey, San, pem},
     grpc::Signer,

@@ -5,12 +5,14 @@ use std::{collections::BTreeSet, sync::Arc};
 use uuid::Uuid;
 
 use crate::{
-    acl::{Policy, PolicyId, Role, RoleId},
+    access::{
+        acl::{Policy, PolicyId, Role, RoleId},
+        intention::{Intention, IntentionKey},
+        login::{AuthMethod, BindingRule},
+    },
     catalog::{PreparedQuery, QueryId},
     id::Revision,
-    intention::{Intention, IntentionKey},
-    login::{AuthMethod, BindingRule},
-    restore::RestoreChange,
+    recovery::restore::RestoreChange,
     spiffe::Name,
     time::Timestamp,
     x509::leaf_name::{LeafName, only_dns_names},

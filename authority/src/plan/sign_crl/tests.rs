@@ -5,11 +5,13 @@ use std::sync::Arc;
 use super::*;
 use crate::{
     Entry,
-    crl::{CrlRecord, CrlStateRecord},
     id::{NodeId, Revision},
-    issuer::IssuerPhase,
+    issuance::issuer::IssuerPhase,
     levels::CRLS,
-    revocation::Revocation,
+    revocation::{
+        Revocation,
+        crl::{CrlRecord, CrlStateRecord},
+    },
     spiffe::Name,
     state::{Cluster, StateRecord},
     x509::testing::{DAY, NOW, TestSigner, make_root},

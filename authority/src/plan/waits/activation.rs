@@ -4,14 +4,16 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use super::{Detail, PartyKind, PartyList, Urgency, Wait, WaitKind, Waits, urgency::is_valid};
 use crate::{
+    cluster::member::Member,
     id::KeyId,
     levels::LOADED_TRUST,
-    member::Member,
-    mesh::OutdatedMesh,
-    party::PartyId,
     plan::{acknowledge::awaits_every_agent, partner_wait::wait_ends_at},
-    root::{Root, RootPhase},
-    rotation::{Rotation, RotationProgress, UNREACHABLE_AFTER},
+    roots::{
+        mesh::OutdatedMesh,
+        party::PartyId,
+        root::{Root, RootPhase},
+        rotation::{Rotation, RotationProgress, UNREACHABLE_AFTER},
+    },
     spiffe::Name,
     time::Timestamp,
 };

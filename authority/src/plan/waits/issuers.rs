@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use super::{Detail, PartyKind, PartyList, Urgency, Wait, WaitKind, Waits};
 use crate::{
-    crl::{
-        CrlReport, LATE_AFTER,
-        subscriber::{Subscriber, SubscriberList},
-    },
     id::{KeyId, NodeId, Revision},
-    issuer::Issuer,
+    issuance::issuer::Issuer,
     plan::{
         crl::{is_ready, issuers_in_use, may_sign, root_gap},
         renew::issuer_renewal_time,
     },
-    root::{Root, RootPhase},
+    revocation::crl::{
+        CrlReport, LATE_AFTER,
+        subscriber::{Subscriber, SubscriberList},
+    },
+    roots::root::{Root, RootPhase},
     spiffe::Name,
     time::Timestamp,
 };

@@ -6,10 +6,10 @@ use super::{PartyList, Wait, WaitKind, Waits, rules::EMERGENCY_WAIT};
 use crate::{
     federation::Table,
     id::NodeId,
-    rotation::UNREACHABLE_AFTER,
+    issuance::trust::{JWT_KEY_SIGNING_PERIOD, JwtKey},
+    roots::rotation::UNREACHABLE_AFTER,
     spiffe::Name,
     time::Timestamp,
-    trust::{JWT_KEY_SIGNING_PERIOD, JwtKey},
 };
 
 /// A server publishes its next key when the current one has this much of its signing period left.

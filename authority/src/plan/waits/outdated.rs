@@ -9,12 +9,14 @@ use super::{PartyKind, PartyList, Wait, WaitKind, Waits};
 use crate::{
     id::KeyId,
     levels::LOADED_TRUST,
-    mesh::MeshKind,
-    party::{KeyRemoval, PartyId, PartyRecord},
-    root::{Root, RootPhase},
+    revocation::tombstone::Withdrawn,
+    roots::{
+        mesh::MeshKind,
+        party::{KeyRemoval, PartyId, PartyRecord},
+        root::{Root, RootPhase},
+    },
     spiffe::Name,
     time::Timestamp,
-    tombstone::Withdrawn,
 };
 
 /// The time that a connected party gets to load a change before `status` reports it.

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use super::{Urgency, Waits};
 use crate::{
     State,
-    agent::LAGGING_NAMED_MAX,
-    crl::subscriber::Subscriber,
+    cluster::agent::LAGGING_NAMED_MAX,
     parameters::Parameters,
-    party::{PartyId, PartyRecord},
+    revocation::crl::subscriber::Subscriber,
+    roots::party::{PartyId, PartyRecord},
     spiffe::Name,
     time::Timestamp,
 };

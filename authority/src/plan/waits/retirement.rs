@@ -5,13 +5,14 @@ use std::{cell::OnceCell, collections::BTreeSet};
 use super::{Detail, PartyKind, PartyList, Urgency, Wait, WaitKind, WaitState, Waits};
 use crate::{
     State,
-    acl::AccessorId,
+    access::{acl::AccessorId, login::UNIX},
     id::KeyId,
     issuance::{Grant, HolderId, Issuance},
     levels::{LOADED_TRUST, readers::Reader},
-    login::UNIX,
-    party::PartyId,
-    root::{Root, RootPhase},
+    roots::{
+        party::PartyId,
+        root::{Root, RootPhase},
+    },
     spiffe::Name,
     state::RootDependency,
     time::Timestamp,

@@ -1,6 +1,10 @@
 //! Decides whether the datacenter's changes of trust are routine or an emergency.
 
-use crate::{State, root::Root, rotation::RotationCause, time::Timestamp};
+use crate::{
+    State,
+    roots::{root::Root, rotation::RotationCause},
+    time::Timestamp,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {

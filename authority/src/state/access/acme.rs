@@ -6,17 +6,16 @@ use uuid::Uuid;
 
 use super::AccessState;
 use crate::{
-    acme::{
+    access::acme::{
         Acme, AcmeAccount, AcmeCredential, AcmeExtension, AcmeKey, AcmeOrder, AcmeRevocation, BINDING_BYTES_MAX,
         CONTACT_BYTES_MAX, CONTACTS_MAX, Finalization, JWK_BYTES_MAX, NewCredential, ORDER_TTL, ORDERS_PER_ACCOUNT_MAX,
         Owner, REPLACES_BYTES_MAX, Resource,
     },
     id::{Digest, Revision, Serial},
-    issuance::Grant,
+    issuance::{Grant, service_names::NAMES_MAX},
     levels::ACME,
     outcome::{Rejection, WatchKey},
-    root::SealedKey,
-    service_names::NAMES_MAX,
+    roots::root::SealedKey,
     state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check, cluster::recipients::check_sealed_key},
     time::Timestamp,
     x509::facts::CERTIFICATE_BYTES_MAX,

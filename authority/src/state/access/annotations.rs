@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    acl::{
+    access::acl::{
         annotations::{AclObjectId, AnnotatedObject, Annotations},
         secrets::TokenSecretKey,
         token::TOKEN_LINKS_MAX,

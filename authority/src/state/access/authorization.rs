@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    acl::{NodeIdentity, PolicyId, Role, ServiceIdentity, Token, resolve::Authorizer},
+    access::acl::{NodeIdentity, PolicyId, Role, ServiceIdentity, Token, resolve::Authorizer},
     levels::{NAMESPACE_LIMITS, PERMISSIONS},
     state::ClusterState,
 };

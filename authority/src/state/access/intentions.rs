@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::AccessState;
 use crate::{
-    federation::{Page, Table},
-    id::Revision,
-    intention::{
+    access::intention::{
         Effect, Intention, IntentionKey, Intentions, OWN_FULL_ID, Party,
         bounds::{self, DESTINATION_BYTES_MAX, INTENTIONS_MAX, SERVICE_INTENTIONS_BYTES_MAX},
     },
+    federation::{Page, Table},
+    id::Revision,
     levels::{FOREIGN_SOURCES, SOURCE_ORDER},
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, ClusterState, FederationState, Revisions, apply_context::ChangedDestination, check},

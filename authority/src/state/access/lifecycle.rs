@@ -3,8 +3,7 @@
 
 use super::AccessState;
 use crate::{
-    acl::Role,
-    login::Logins,
+    access::{acl::Role, login::Logins},
     outcome::Rejection,
     state::{ApplyContext, ClusterState},
 };

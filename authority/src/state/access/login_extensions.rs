@@ -5,12 +5,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::AccessState;
 use crate::{
-    acl::{AccessorId, Token},
+    access::{
+        acl::{AccessorId, Token},
+        login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, LoginGrant, NewLogin, SIGN_IN_DESCRIPTION_PREFIX, UNIX},
+    },
     federation::Table,
     id::Revision,
     issuance::Grant,
     levels::{LOGIN_ATTRIBUTES, LOGINS, OIDC_SIGN_IN},
-    login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, LoginGrant, NewLogin, SIGN_IN_DESCRIPTION_PREFIX, UNIX},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{ApplyContext, ClusterState, Revisions, RootsState, check},

@@ -7,13 +7,15 @@ use uuid::Uuid;
 
 use super::AccessState;
 use crate::{
-    acl::{Token, annotations::AclObjectId, policy::DESCRIPTION_BYTES_MAX},
+    access::{
+        acl::{Token, annotations::AclObjectId, policy::DESCRIPTION_BYTES_MAX},
+        login::{
+            AuthMethod, BIND_NAME_BYTES_MAX, BindingRule, CONFIG_BYTES_MAX, LOGINS_PER_METHOD_MAX, Logins, METHODS_MAX,
+            NAMESPACE_RULES_MAX, RULES_MAX, SELECTOR_BYTES_MAX,
+        },
+    },
     id::Revision,
     levels::{FORMER_PRIMARY_LOGINS, LOGINS},
-    login::{
-        AuthMethod, BIND_NAME_BYTES_MAX, BindingRule, CONFIG_BYTES_MAX, LOGINS_PER_METHOD_MAX, Logins, METHODS_MAX,
-        NAMESPACE_RULES_MAX, RULES_MAX, SELECTOR_BYTES_MAX,
-    },
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{ApplyContext, ClusterState, FederationState, check},

@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    acl::annotations::AclObjectId,
-    import::{IMPORTED_MAX, ImportKey, ImportStatus, Migration},
+    access::{
+        acl::annotations::AclObjectId,
+        import::{IMPORTED_MAX, ImportKey, ImportStatus, Migration},
+    },
     outcome::{Rejection, WatchKey},
-    root::{ROOTS_MAX, Root},
-    rotation::CLOCK_SKEW,
+    roots::{
+        root::{ROOTS_MAX, Root},
+        rotation::CLOCK_SKEW,
+    },
     state::{ApplyContext, RootDependency, RootsState, check, roots::banned_keys::root_key_id},
     time::Timestamp,
 };

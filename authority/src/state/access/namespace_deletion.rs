@@ -4,12 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::AccessState;
 use crate::{
-    acl::{
-        AccessorId, Role, RoleId,
-        namespace::{self, Deletion},
+    access::{
+        acl::{
+            AccessorId, Role, RoleId,
+            namespace::{self, Deletion},
+        },
+        intention::{IntentionKey, Party},
     },
     command::Command,
-    intention::{IntentionKey, Party},
     levels::NAMESPACE_CLEANUP,
     outcome::{Rejection, WatchKey},
     spiffe::{DEFAULT_NAMESPACE, Name},

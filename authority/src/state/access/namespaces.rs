@@ -4,20 +4,22 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    acl::{
-        Policy, PolicyId, Role, RoleId, ServiceIdentity, Token,
-        annotations::AclObject,
-        namespace::{META_KEY_BYTES_MAX, META_PAIRS_MAX, META_VALUE_BYTES_MAX, Namespace, record_name},
-        rules::{Access, NamePattern, Resource, Rule, Scope},
-        token::TOKEN_LINKS_MAX,
+    access::{
+        acl::{
+            Policy, PolicyId, Role, RoleId, ServiceIdentity, Token,
+            annotations::AclObject,
+            namespace::{META_KEY_BYTES_MAX, META_PAIRS_MAX, META_VALUE_BYTES_MAX, Namespace, record_name},
+            rules::{Access, NamePattern, Resource, Rule, Scope},
+            token::TOKEN_LINKS_MAX,
+        },
+        intention::Party,
     },
     command::Command,
-    intention::Party,
     levels::NAMESPACE_LIMITS,
     outcome::Rejection,
     spiffe::{DEFAULT_NAMESPACE, Name},
-    stable_text::NAMESPACE_PREFIX,
     state::{ClusterState, check},
+    text::stable_text::NAMESPACE_PREFIX,
 };
 
 impl AccessState {

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::AccessState;
 use crate::{
+    access::login::PodBundle,
     id::KeyId,
-    login::PodBundle,
     outcome::{Outcome, Rejection, WatchKey},
-    root::{ROOTS_MAX, Root, RootPhase},
+    roots::root::{ROOTS_MAX, Root, RootPhase},
     spiffe::Name,
     state::{ApplyContext, RootsState, check},
 };

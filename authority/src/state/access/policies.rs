@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    acl::{
+    access::acl::{
         Policy, PolicyId, RoleId,
         built_in::{global_management, global_read_only},
         namespace::split,

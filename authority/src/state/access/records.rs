@@ -6,9 +6,11 @@ use imbl::ordmap::DiffItem;
 
 use super::AccessState;
 use crate::{
-    acl::{AccessorId, Policy, Role, Token},
-    acme::{Acme, AcmeExtension, AcmeRecord},
-    intention::Intention,
+    access::{
+        acl::{AccessorId, Policy, Role, Token},
+        acme::{Acme, AcmeExtension, AcmeRecord},
+        intention::Intention,
+    },
     state::{
         InvalidSnapshot, StateHead, StateRecord,
         differences::{Differences, Subject},

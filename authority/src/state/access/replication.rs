@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{AccessState, policies::check_policy_bounds, tokens::check_links};
 use crate::{
-    acl::{
+    access::acl::{
         AccessorId, Policy, PolicyId, Token,
         policy::{DESCRIPTION_BYTES_MAX, POLICIES_MAX},
         token::TOKENS_MAX,
@@ -14,9 +14,9 @@ use crate::{
     id::{Digest, Revision},
     levels::{LOGINS, ROLES},
     outcome::{Rejection, WatchKey},
+    revocation::tombstone::{Lineage, Tombstone},
     state::{ApplyContext, ClusterState, check},
     time::Timestamp,
-    tombstone::{Lineage, Tombstone},
 };
 
 impl AccessState {

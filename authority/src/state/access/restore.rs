@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    acl::{Policy, Role, RoleId},
+    access::acl::{Policy, Role, RoleId},
     outcome::Rejection,
-    restore::RestoreChange,
+    recovery::restore::RestoreChange,
     state::check,
 };
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{AccessState, namespaces::check_bounds, tokens::check_identities};
 use crate::{
-    acl::{
+    access::acl::{
         PolicyId, Role, RoleId, Token,
         policy::DESCRIPTION_BYTES_MAX,
         role::{ROLE_NAME_BYTES_MAX, ROLES_MAX},

@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    acl::{
-        AccessorId, Acl, NodeIdentity, PolicyId, ServiceIdentity, Token,
-        annotations::AclObjectId,
-        namespace::reserve,
-        policy::DESCRIPTION_BYTES_MAX,
-        token::{TOKEN_LINKS_MAX, TOKENS_MAX},
+    access::{
+        acl::{
+            AccessorId, Acl, NodeIdentity, PolicyId, ServiceIdentity, Token,
+            annotations::AclObjectId,
+            namespace::reserve,
+            policy::DESCRIPTION_BYTES_MAX,
+            token::{TOKEN_LINKS_MAX, TOKENS_MAX},
+        },
+        login::{LOGINS_PER_METHOD_MAX, LOGINS_PER_SUBJECT_RESERVED, SUBJECT_BYTES_MAX},
     },
     federation::Table,
     id::Revision,
     levels::{PERMISSIONS, ROLES, TENANT_SHARES},
-    login::{LOGINS_PER_METHOD_MAX, LOGINS_PER_SUBJECT_RESERVED, SUBJECT_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, ClusterState, check},
     time::Timestamp,

@@ -2,10 +2,10 @@
 
 use super::AccessState;
 use crate::{
+    access::traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_PER_REPORT_MAX, Flows, TrafficObservation},
     levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, ClusterState, check},
-    traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_PER_REPORT_MAX, Flows, TrafficObservation},
 };
 
 impl AccessState {

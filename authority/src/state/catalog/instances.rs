@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::CatalogState;
 use crate::{
-    acl::namespace::{reserve, share},
+    access::acl::namespace::{reserve, share},
     catalog::{
         CHANGES_PER_UPDATE_MAX, CheckStatus, Definition, INSTANCES_MAX, INSTANCES_PER_AGENT_MAX,
         INSTANCES_PER_SERVICE_MAX, Instance, InstanceChange, InstanceKey, NODES_PER_COMMAND_MAX, NodeResult,

@@ -2,7 +2,7 @@
 //! all fields without `..`, so a new table does not compile until all of them handle it.
 
 use super::CatalogState;
-use crate::{acl::Role, state::ApplyContext};
+use crate::{access::acl::Role, state::ApplyContext};
 
 impl CatalogState {
     pub(in crate::state) fn on_recover(&mut self) {

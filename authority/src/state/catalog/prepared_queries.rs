@@ -7,7 +7,7 @@ use crate::{
     catalog::{FAILOVER_DATACENTERS_MAX, PreparedQuery, QUERIES_MAX, QueryId, QueryTarget},
     id::Revision,
     outcome::{Outcome, Rejection, WatchKey},
-    restore::RestoreChange,
+    recovery::restore::RestoreChange,
     spiffe::Name,
     state::{AccessState, ApplyContext, check},
 };

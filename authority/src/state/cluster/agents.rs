@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::ClusterState;
 use crate::{
-    acl::namespace::reserve,
-    agent::{
+    access::acl::namespace::reserve,
+    cluster::agent::{
         AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NODE_RESERVED, AGENTS_MAX, Agent, AgentToken,
         ProvenNode,
     },

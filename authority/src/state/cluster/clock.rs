@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::ClusterState;
 use crate::{
     Command,
-    clock::{AHEAD_MIN, ClusterClock, matches_recorded_skew},
+    cluster::clock::{AHEAD_MIN, ClusterClock, matches_recorded_skew},
     levels::CLOCKS,
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, check},

@@ -7,11 +7,11 @@ use uuid::Uuid;
 
 use super::ClusterState;
 use crate::{
+    cluster::member::Member,
     command::Bootstrap,
     federation::Datacenter,
     id::FeatureLevel,
     levels::CLOCKS,
-    member::Member,
     outcome::WatchKey,
     spiffe::{Name, TrustDomain},
     state::ApplyContext,
@@ -26,7 +26,7 @@ pub struct Cluster {
     pub datacenter: Name,
     /// The SPIFFE trust domain of all identities.
     pub trust_domain: TrustDomain,
-    /// The operator's age recipients for recovery, in the format of [`crate::root::recovery_recipients`].
+    /// The operator's age recipients for recovery, in the format of [`crate::roots::root::recovery_recipients`].
     pub recovery: Option<String>,
     /// The feature level, which limits what the state and the stored data may contain.
     pub feature_level: FeatureLevel,

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use super::ClusterState;
 use crate::{
+    cluster::{
+        join_secret::{JoinSecrets, RETIRED_SECRETS_MAX, Retirement},
+        member::AdmitServer,
+    },
     id::Digest,
-    join_secret::{JoinSecrets, RETIRED_SECRETS_MAX, Retirement},
-    member::AdmitServer,
     outcome::{Outcome, Rejection, WatchKey},
     state::ApplyContext,
 };

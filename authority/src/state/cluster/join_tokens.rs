@@ -2,9 +2,9 @@
 
 use super::ClusterState;
 use crate::{
-    acl::AccessorId,
+    access::acl::AccessorId,
+    cluster::member::{AdmitServer, JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX, JoinToken},
     id::{Digest, NodeId},
-    member::{AdmitServer, JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX, JoinToken},
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, check},
 };

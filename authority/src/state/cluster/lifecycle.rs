@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::ClusterState;
 use crate::{
+    cluster::member::Member,
     federation::Datacenter,
     levels::readers::Reader,
-    member::Member,
     outcome::WatchKey,
-    root::Ca,
+    roots::root::Ca,
     state::{ApplyContext, commands::reattachment::Reattachment},
 };
 

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use super::ClusterState;
 use crate::{
+    cluster::member::{
+        ADDRESS_BYTES_MAX, Addresses, AdmitServer, MEMBERS_MAX, Member, RECIPIENT_BYTES_MAX, REMOVED_MEMBERS_MAX,
+        RemovedMember, ServerCertificateRequest,
+    },
     federation::KnownServers,
     id::{FeatureLevel, NodeId, Revision},
     key::REQUEST_BYTES_MAX,
     levels::COMPROMISE,
-    member::{
-        ADDRESS_BYTES_MAX, Addresses, AdmitServer, MEMBERS_MAX, Member, RECIPIENT_BYTES_MAX, REMOVED_MEMBERS_MAX,
-        RemovedMember, ServerCertificateRequest,
-    },
     outcome::{Outcome, Rejection, WatchKey},
-    root::Root,
+    roots::root::Root,
     state::{ApplyContext, check},
     time::Timestamp,
 };

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::ClusterState;
 use crate::{
-    agent::AgentToken,
+    cluster::{agent::AgentToken, member::JoinToken},
     id::Digest,
-    member::JoinToken,
     outcome::WatchKey,
     state::{ApplyContext, one_time_tokens::shift_expiries},
     time::Timestamp,

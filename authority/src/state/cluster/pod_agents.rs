@@ -5,8 +5,8 @@ use std::{cmp::Reverse, sync::Arc};
 
 use super::{ClusterState, agents::KUBERNETES_NAME_BYTES_MAX};
 use crate::{
-    acl::namespace::reserve,
-    agent::{
+    access::acl::namespace::reserve,
+    cluster::agent::{
         AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NAMESPACE_MAX, AGENT_TOKENS_PER_NAMESPACE_RESERVED,
         AGENT_TOKENS_PER_POD_MAX, Agent, AgentToken, POD_AGENTS_PER_NAMESPACE_MAX, ProvenPod, pod_agent_name,
     },

@@ -4,7 +4,7 @@
 use super::ClusterState;
 use crate::{
     Command,
-    agent::LAGGING_NAMED_MAX,
+    cluster::agent::LAGGING_NAMED_MAX,
     federation::Datacenter,
     id::FeatureLevel,
     levels::{FIRST, POD_AGENTS, READERS, TOKEN_DIGESTS, readers::Reader},

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::ClusterState;
 use crate::{
+    cluster::member::RECIPIENT_BYTES_MAX,
     id::NodeId,
     levels::RECOVERY_RECIPIENTS,
-    member::RECIPIENT_BYTES_MAX,
     outcome::Rejection,
-    root::{RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX, SEALED_KEY_BYTES_MAX, SealedKey, recovery_recipients},
+    roots::root::{RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX, SEALED_KEY_BYTES_MAX, SealedKey, recovery_recipients},
     state::{ApplyContext, check},
 };
 

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use super::ClusterState;
 use crate::{
-    agent::Agent,
-    clock::ClusterClock,
+    cluster::{
+        agent::Agent,
+        clock::ClusterClock,
+        member::{Member, RemovedMember},
+    },
     id::{FeatureLevel, NodeId},
     levels::readers::Reader,
-    member::{Member, RemovedMember},
     state::{
         FederationState, InvalidSnapshot, StateHead, StateRecord,
         differences::{Differences, Subject},

@@ -2,9 +2,9 @@
 
 use super::ClusterState;
 use crate::{
+    cluster::member::{ServerCertificate, ServerCertificateRequest},
     id::{NodeId, Revision},
     key::REQUEST_BYTES_MAX,
-    member::{ServerCertificate, ServerCertificateRequest},
     outcome::{Outcome, Rejection},
     state::{ApplyContext, RootsState, check},
 };

@@ -1,7 +1,7 @@
 //! The writes of ACL objects that can affect other parts.
 
 use crate::{
-    acl::{
+    access::acl::{
         Role,
         annotations::{AclObject, AnnotatedObject},
     },

@@ -1,7 +1,7 @@
 //! Dispatches the commands of the ACME server, and issues and revokes its certificates.
 
 use crate::{
-    acme::{AcmeCommand, Finalization, Owner, Resource},
+    access::acme::{AcmeCommand, Finalization, Owner, Resource},
     id::{NodeId, Serial},
     levels::TENANT_SHARES,
     outcome::{Outcome, Rejection},

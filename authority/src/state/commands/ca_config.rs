@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use crate::{
-    ca_config::{CaConfig, CaSettings, LeafLifetimes},
     id::Revision,
     levels::LEAF_LIFETIMES,
     outcome::{Outcome, Rejection},
-    rotation::RotationRequest,
+    roots::{
+        ca_config::{CaConfig, CaSettings, LeafLifetimes},
+        rotation::RotationRequest,
+    },
     state::{ApplyContext, State, check},
     time::Timestamp,
 };

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use crate::{
+    cluster::member::{FIRST_NODE_MAX, RECIPIENT_BYTES_MAX},
     command::Bootstrap,
     federation::Datacenter,
     id::FeatureLevel,
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
     levels::{EXPOSURE, RECOVERY_RECIPIENTS},
-    member::{FIRST_NODE_MAX, RECIPIENT_BYTES_MAX},
     outcome::{Outcome, Rejection},
-    party::PartyId,
-    root::recovery_recipients,
+    roots::{party::PartyId, root::recovery_recipients},
     state::{
         ApplyContext, State, check,
         cluster::{members::check_server, recipients::check_recovery_recipients},

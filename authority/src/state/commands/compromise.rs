@@ -1,13 +1,15 @@
 //! Starts and closes the response to a compromised server.
 
 use crate::{
-    exposure::{REVOKED_SERVERS_MAX, RevokedServer},
+    cluster::join_secret::Retirement,
     id::{KeyId, NodeId},
-    join_secret::Retirement,
     levels::{EXPOSURE, RESUMED_RESPONSES},
     outcome::{Outcome, Rejection},
     plan::compromise::{CompromiseStep, respond},
-    revocation::REASON_BYTES_MAX,
+    revocation::{
+        REASON_BYTES_MAX,
+        exposure::{REVOKED_SERVERS_MAX, RevokedServer},
+    },
     spiffe::Name,
     state::{ApplyContext, State, check},
     time::Timestamp,

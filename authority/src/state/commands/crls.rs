@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    crl::{CrlCommand, subscriber::Subscriber},
     id::KeyId,
-    issuer::IssuerPhase,
+    issuance::issuer::IssuerPhase,
     outcome::{Outcome, Rejection, WatchKey},
-    party::{PartyId, ProgramToken},
     plan::crl::{knows_datacenters, start_gap},
-    root::Ca,
+    revocation::crl::{CrlCommand, subscriber::Subscriber},
+    roots::{
+        party::{PartyId, ProgramToken},
+        root::Ca,
+    },
     state::{ApplyContext, State},
 };
 

@@ -3,13 +3,15 @@
 use uuid::Uuid;
 
 use crate::{
-    exposure::{RemovalDecision, RemovedDatacenter},
     levels::EXPOSURE,
     outcome::{Outcome, Rejection},
-    redacted::Redacted,
-    revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX},
+    revocation::{
+        REASON_BYTES_MAX, REVOKED_ISSUERS_MAX,
+        exposure::{RemovalDecision, RemovedDatacenter},
+    },
     spiffe::Name,
     state::{ApplyContext, State, check, revocation::removed_datacenters::check_shared_removal},
+    text::redacted::Redacted,
     time::Timestamp,
 };
 

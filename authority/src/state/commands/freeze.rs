@@ -5,7 +5,7 @@ use crate::{
     command::Command,
     id::NodeId,
     outcome::{Outcome, Rejection, WatchKey},
-    root::Ca,
+    roots::root::Ca,
     spiffe::Name,
     state::{ApplyContext, State},
 };

@@ -6,17 +6,19 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::{
-    exposure::{CROSS_SIGNATURES_MAX, RootWarning},
     federation::{CaTable, DatacenterInfo, EmergencyControls, Table},
     id::{KeyId, Revision},
     levels::PAUSED_PROMOTION,
     outcome::{Outcome, Rejection, WatchKey},
-    revocation::Revocation,
-    root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
+    recovery::takeover::HandbackPart,
+    revocation::{
+        Revocation,
+        exposure::{CROSS_SIGNATURES_MAX, RootWarning},
+        tombstone::Lineage,
+    },
+    roots::root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     spiffe::Name,
     state::{ApplyContext, State, check, federation::datacenters::check_facts},
-    takeover::HandbackPart,
-    tombstone::Lineage,
 };
 
 impl State {

@@ -3,15 +3,17 @@
 use uuid::Uuid;
 
 use crate::{
-    acl::{
-        Policy, Role, Token,
-        annotations::{AclObject, AclObjectId, AnnotatedObject},
-        namespace::{Deletion, split},
+    access::{
+        acl::{
+            Policy, Role, Token,
+            annotations::{AclObject, AclObjectId, AnnotatedObject},
+            namespace::{Deletion, split},
+        },
+        import::{ImportChange, ImportKey, ImportStatus, ImportStep},
+        intention::Intention,
     },
-    import::{ImportChange, ImportKey, ImportStatus, ImportStep},
-    intention::Intention,
     outcome::{Outcome, Rejection},
-    restore::RestoreChange,
+    recovery::restore::RestoreChange,
     state::{ApplyContext, State, access::tokens::check_same_credential, check},
 };
 

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use crate::{
     id::{NodeId, Revision},
-    issuance::Issuance,
-    issuer::SignedIssuer,
+    issuance::{
+        Issuance,
+        issuer::SignedIssuer,
+        service_names::{NAMED_SERVICES_MAX, NameAssignment, ServiceNamesKey},
+    },
     levels::SERVICE_NAMES,
     outcome::{Outcome, Rejection},
-    service_names::{NAMED_SERVICES_MAX, NameAssignment, ServiceNamesKey},
     spiffe::Name,
     state::{ApplyContext, State, check},
     x509::leaf_name::LeafName,

@@ -3,12 +3,14 @@
 
 use crate::{
     id::KeyId,
-    issuer::IssuerReference,
+    issuance::issuer::IssuerReference,
     outcome::{Outcome, Rejection, WatchKey},
     plan::crl::may_sign,
-    revocation::WITHDRAWN_ISSUERS_MAX,
+    revocation::{
+        WITHDRAWN_ISSUERS_MAX,
+        tombstone::{Tombstone, Withdrawn},
+    },
     state::{ApplyContext, State, check},
-    tombstone::{Tombstone, Withdrawn},
 };
 
 impl State {

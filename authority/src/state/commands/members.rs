@@ -1,12 +1,11 @@
 //! Removes servers, agents and unused one-time tokens.
 
 use crate::{
+    cluster::member::Member,
     id::{Digest, NodeId, Revision},
     issuance::Grant,
-    member::Member,
     outcome::{Outcome, Rejection},
-    partners::BundleHost,
-    party::PartyId,
+    roots::{partners::BundleHost, party::PartyId},
     spiffe::Name,
     state::{ApplyContext, State, check},
     time::Timestamp,

@@ -1,7 +1,7 @@
 //! Deletes everything in a namespace.
 
 use crate::{
-    acl::Role,
+    access::acl::Role,
     outcome::Rejection,
     state::{ApplyContext, State},
 };

@@ -3,7 +3,7 @@
 use crate::{
     id::NodeId,
     outcome::{Outcome, Rejection},
-    party::{PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId},
+    roots::party::{PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId},
     state::{ApplyContext, State, check},
 };
 

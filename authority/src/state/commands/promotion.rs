@@ -6,9 +6,9 @@ use crate::{
     federation::{Datacenter, Table},
     id::KeyId,
     outcome::{Outcome, Rejection},
-    root::{Root, SealedKey},
+    recovery::takeover::LostServers,
+    roots::root::{Root, SealedKey},
     state::{ApplyContext, State, check, cluster::recipients::check_sealed_key},
-    takeover::LostServers,
 };
 
 impl State {

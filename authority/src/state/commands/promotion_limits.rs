@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::{
-    exposure::RevokedServer,
     id::NodeId,
     levels::{PROMOTION_LIMITS, readers::Reader},
     outcome::{Outcome, Rejection},
-    promotion::{FORBIDDEN_PROMOTIONS_MAX, PromotionLimit},
+    recovery::promotion::{FORBIDDEN_PROMOTIONS_MAX, PromotionLimit},
+    revocation::exposure::RevokedServer,
     spiffe::Name,
     state::{ApplyContext, State, check},
 };

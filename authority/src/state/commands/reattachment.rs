@@ -4,8 +4,8 @@
 use crate::{
     federation::Datacenter,
     outcome::{Outcome, Rejection},
+    recovery::takeover::LostServers,
     state::{ApplyContext, State, check, federation::datacenters::check_primary},
-    takeover::LostServers,
 };
 
 /// A switch to another primary.

@@ -2,16 +2,18 @@
 
 use crate::{
     Entry,
-    exposure::RootWarning,
+    cluster::member::{FIRST_NODE_MAX, Member},
     federation::Table,
     id::Revision,
     levels::TAKEOVER,
-    member::{FIRST_NODE_MAX, Member},
     outcome::{Rejection, WatchKey},
-    root::{Ca, NewRoot},
+    recovery::takeover::{LostServers, Recovery, ReplicaPosition},
+    revocation::{
+        exposure::RootWarning,
+        tombstone::{NEVER, Tombstone, Withdrawn},
+    },
+    roots::root::{Ca, NewRoot},
     state::{ApplyContext, State, check, cluster::members::check_server, roots::root_sets::check_root},
-    takeover::{LostServers, Recovery, ReplicaPosition},
-    tombstone::{NEVER, Tombstone, Withdrawn},
 };
 
 impl State {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::{NodeId, Serial},
     issuance::{Grant, Issuance, RELEASE_BATCH_MAX, ServedPod},
     outcome::{Outcome, Rejection},

@@ -4,25 +4,25 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    acl::{PolicyId, Role},
-    exposure::Withdrawals,
+    access::acl::{PolicyId, Role},
     federation::{
         self, CaTable, Datacenter, EmergencyControls, KnownDatacenter, Page, ReplicationUpdate, RotationSettings, Table,
     },
     id::KeyId,
-    mesh::{ANCHORS_MAX, LinkerdAnchors},
+    issuance::trust::{BUNDLES_MAX, FederatedBundle, JWT_KEYS_MAX, JwtKey, PUBLIC_KEY_BYTES_MAX},
     outcome::{Outcome, Rejection},
     plan::compromise::had_server_root,
-    promotion::FORBIDDEN_PROMOTIONS_MAX,
-    revocation::REASON_BYTES_MAX,
-    root::ROOTS_MAX,
+    recovery::promotion::FORBIDDEN_PROMOTIONS_MAX,
+    revocation::{REASON_BYTES_MAX, exposure::Withdrawals, tombstone::Tombstone},
+    roots::{
+        mesh::{ANCHORS_MAX, LinkerdAnchors},
+        root::ROOTS_MAX,
+    },
     spiffe::Name,
     state::{
         ApplyContext, State, check,
         federation::{bundles::check_bundle, datacenters::check_servers},
     },
-    tombstone::Tombstone,
-    trust::{BUNDLES_MAX, FederatedBundle, JWT_KEYS_MAX, JwtKey, PUBLIC_KEY_BYTES_MAX},
 };
 
 impl State {

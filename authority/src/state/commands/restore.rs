@@ -5,7 +5,7 @@ use uuid::Uuid;
 use crate::{
     id::Revision,
     outcome::{Outcome, Rejection, WatchKey},
-    restore::RestoreChange,
+    recovery::restore::RestoreChange,
     state::{ApplyContext, State, check},
     x509::leaf_name::leaf_names,
 };

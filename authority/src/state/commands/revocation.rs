@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use crate::{
-    exposure::IssuerSummary,
+    cluster::join_secret::Retirement,
     id::{KeyId, Serial},
-    join_secret::Retirement,
     outcome::{Outcome, Rejection},
-    revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, Revocation, RevokedIssuer},
+    revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, Revocation, RevokedIssuer, exposure::IssuerSummary},
     spiffe::Name,
     state::{ApplyContext, State, check},
     time::Timestamp,

@@ -7,8 +7,10 @@ use crate::{
     levels::EXPOSURE,
     outcome::{Outcome, Rejection},
     revocation::REASON_BYTES_MAX,
-    root::{Ca, Root, RootPhase},
-    rotation::TaintedRoot,
+    roots::{
+        root::{Ca, Root, RootPhase},
+        rotation::TaintedRoot,
+    },
     state::{ApplyContext, State, check},
 };
 

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use crate::{
     id::{KeyId, Revision},
     outcome::{Outcome, Rejection},
-    root::Ca,
-    rotation::{Rotation, RotationCause, RotationControl},
+    roots::{
+        root::Ca,
+        rotation::{Rotation, RotationCause, RotationControl},
+    },
     state::{ApplyContext, State},
 };
 

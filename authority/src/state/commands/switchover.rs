@@ -7,13 +7,14 @@ use crate::{
     id::{KeyId, Revision},
     levels::{SWITCHOVER, readers::Reader},
     outcome::{Outcome, Rejection},
-    party::PartyId,
-    redacted::Redacted,
-    root::SealedKey,
+    recovery::{
+        switchover::{Switchover, SwitchoverCommand, SwitchoverId, SwitchoverPhase, SwitchoverReport},
+        takeover::{LostServers, ReplicaPosition},
+    },
+    roots::{party::PartyId, root::SealedKey},
     spiffe::Name,
     state::{ApplyContext, State, check},
-    switchover::{Switchover, SwitchoverCommand, SwitchoverId, SwitchoverPhase, SwitchoverReport},
-    takeover::{LostServers, ReplicaPosition},
+    text::redacted::Redacted,
 };
 
 /// The target has every write of the old primary, so no secondary's copy may replace its roots or delete its tokens.

@@ -4,9 +4,9 @@ use crate::{
     id::KeyId,
     levels::PROVIDER_CREDENTIALS,
     outcome::{Outcome, Rejection},
-    root::NewRoot,
+    recovery::takeover::{LostServers, ReplicaPosition, RootKeyLocation},
+    roots::root::NewRoot,
     state::{ApplyContext, State},
-    takeover::{LostServers, ReplicaPosition, RootKeyLocation},
 };
 
 impl State {

@@ -2,10 +2,10 @@
 
 use crate::{
     outcome::{Rejection, WatchKey},
-    root::RootPhase,
+    revocation::tombstone::{TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
+    roots::root::RootPhase,
     state::{ApplyContext, State, check},
     time::Timestamp,
-    tombstone::{TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
 };
 
 impl State {

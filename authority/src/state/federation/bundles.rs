@@ -8,17 +8,17 @@ use uuid::Uuid;
 
 use super::FederationState;
 use crate::{
-    acl::PolicyId,
+    access::acl::PolicyId,
     federation::{Page, Table},
     id::Revision,
+    issuance::trust::{
+        ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, FederatedBundle,
+        LEVEL_2_ALL_BUNDLES_BYTES_MAX, LEVEL_2_BUNDLE_BYTES_MAX, ReplicatedRecord, URL_BYTES_MAX,
+    },
     levels::POST_QUANTUM,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::{SPIFFE_ID_BYTES_MAX, TrustDomain},
     state::{ApplyContext, ClusterState, check, replicated_records::replicate_records},
-    trust::{
-        ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, FederatedBundle,
-        LEVEL_2_ALL_BUNDLES_BYTES_MAX, LEVEL_2_BUNDLE_BYTES_MAX, ReplicatedRecord, URL_BYTES_MAX,
-    },
 };
 
 impl FederationState {

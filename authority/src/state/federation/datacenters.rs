@@ -6,19 +6,19 @@ use uuid::Uuid;
 
 use super::FederationState;
 use crate::{
+    cluster::member::ADDRESS_BYTES_MAX,
     federation::{
         Datacenter, DatacenterInfo, KnownServers, NEW_SERVERS_PER_REPORT_MAX, SERVER_ROOTS_BYTES_MAX, WAN_ADDRESSES_MAX,
     },
     id::NodeId,
     key::{CERTIFICATE_BYTES_MAX, Der},
     levels::TAKEOVER,
-    member::ADDRESS_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
-    redacted::Redacted,
-    root::ROOTS_MAX,
+    recovery::takeover::LostServers,
+    roots::root::ROOTS_MAX,
     spiffe::Name,
     state::{ApplyContext, ClusterState, RootsState, check},
-    takeover::LostServers,
+    text::redacted::Redacted,
     time::Timestamp,
 };
 

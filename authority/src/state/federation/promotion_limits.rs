@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::FederationState;
-use crate::{exposure::RevokedServer, outcome::WatchKey, spiffe::Name, state::ApplyContext};
+use crate::{outcome::WatchKey, revocation::exposure::RevokedServer, spiffe::Name, state::ApplyContext};
 
 impl FederationState {
     /// Returns the names of the datacenters whose promotion an operator has forbidden.

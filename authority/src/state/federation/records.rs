@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::FederationState;
 use crate::{
     federation::{Datacenter, KnownServers},
+    issuance::trust::FederatedBundle,
     spiffe::Name,
     state::{
         InvalidSnapshot, StateRecord,
@@ -14,7 +15,6 @@ use crate::{
             sections::{Section, Sections},
         },
     },
-    trust::FederatedBundle,
 };
 
 impl FederationState {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::IssuanceState;
 use crate::{
-    acl::namespace::{reserve, share},
+    access::acl::namespace::{reserve, share},
+    issuance::service_names::{AssignedNames, NAMED_SERVICES_MAX, NameAssignment, RELEASED_MAX},
     outcome::Rejection,
-    service_names::{AssignedNames, NAMED_SERVICES_MAX, NameAssignment, RELEASED_MAX},
     spiffe::Name,
     state::{ApplyContext, ClusterState, RevocationState, check},
     time::Timestamp,

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use super::IssuanceState;
 use crate::{
-    exposure::IssuerSummary,
     id::{KeyId, NodeId},
-    issuer::{ISSUERS_MAX, ISSUERS_PER_SERVER_MAX, Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
+    issuance::issuer::{ISSUERS_MAX, ISSUERS_PER_SERVER_MAX, Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
-    root::Root,
+    revocation::exposure::IssuerSummary,
+    roots::root::Root,
     state::{ApplyContext, ClusterState, RevocationState, RootsState, check},
     time::Timestamp,
 };

@@ -5,16 +5,15 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::IssuanceState;
 use crate::{
-    acme::{AcmeRevocation, COMPROMISED_KEY_TTL, KEY_COMPROMISE},
+    access::acme::{AcmeRevocation, COMPROMISED_KEY_TTL, KEY_COMPROMISE},
     id::{KeyId, NodeId, Serial},
     issuance::{
         BACKDATING, DEADLINE_MAX, Grant, Holder, HolderId, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance,
-        IssuanceLog, SLOT_BYTES_MAX, ServedPod,
+        IssuanceLog, SLOT_BYTES_MAX, ServedPod, issuer::IssuerPhase,
     },
-    issuer::IssuerPhase,
     levels::QUOTAS,
     outcome::{Rejection, WatchKey},
-    root::RootPhase,
+    roots::root::RootPhase,
     spiffe::Identity,
     state::{ApplyContext, ClusterState, RevocationState, RootsState, check},
     x509::leaf_name::LeafName,
@@ -276,7 +275,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::{acl::AccessorId, spiffe::Name};
+    use crate::{access::acl::AccessorId, spiffe::Name};
 
     #[test]
     fn quota_applies_to_tokens_but_not_to_agents() {

@@ -3,7 +3,7 @@
 
 use super::IssuanceState;
 use crate::{
-    acl::Role,
+    access::acl::Role,
     federation::Datacenter,
     state::{
         ApplyContext, ClusterState, FederationState, RevocationState, RootsState, commands::reattachment::Reattachment,

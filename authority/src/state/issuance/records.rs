@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::IssuanceState;
 use crate::{
     id::Serial,
-    issuance::{InternedKeys, IssuanceLog, ServedPod},
+    issuance::{InternedKeys, IssuanceLog, ServedPod, trust::JwtKey},
     state::{
         InvalidSnapshot, StateHead, StateRecord,
         differences::{Differences, Subject},
@@ -14,7 +14,6 @@ use crate::{
             sections::{Section, Sections},
         },
     },
-    trust::JwtKey,
     x509::leaf_name::leaf_names,
 };
 

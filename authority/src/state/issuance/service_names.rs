@@ -5,14 +5,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::IssuanceState;
 use crate::{
-    acl::PolicyId,
+    access::acl::PolicyId,
     federation::{Page, Table},
-    issuance::{Grant, Issuance},
+    issuance::{
+        Grant, Issuance,
+        service_names::{
+            AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NameOwnershipError, NamedServices, RELEASED_MAX,
+            ServiceNamesKey,
+        },
+    },
     levels::{AGENT_HTTPS, COMMON_NAMES, EXTENDED_NAMES},
     outcome::{Rejection, WatchKey},
-    service_names::{
-        AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NameOwnershipError, NamedServices, RELEASED_MAX, ServiceNamesKey,
-    },
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::{ApplyContext, ClusterState, FederationState, RevocationState, check},
     time::Timestamp,

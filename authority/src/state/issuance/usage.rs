@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use super::IssuanceState;
 use crate::{
-    acme::AcmeCredential,
-    error_text::counted,
+    access::acme::AcmeCredential,
     id::{KeyId, Revision},
     issuance::{Grant, IssuanceRecord},
     levels::{PRUNING_AFTER_REVOCATION, ROTATIONS},
-    mesh::{MeshKind, ProxyCount},
     outcome::Rejection,
+    roots::mesh::{MeshKind, ProxyCount},
     spiffe::Name,
     state::{ClusterState, check},
+    text::error_text::counted,
     time::Timestamp,
 };
 

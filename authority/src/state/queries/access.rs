@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    acl::{PolicyId, Token, resolve::Authorizer},
+    access::acl::{PolicyId, Token, resolve::Authorizer},
     id::Revision,
     spiffe::Name,
     state::State,

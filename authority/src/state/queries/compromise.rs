@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::{
-    exposure::RootWarning,
     id::{KeyId, NodeId},
     levels::EXPOSURE,
-    root::Root,
+    revocation::{exposure::RootWarning, tombstone::Withdrawn},
+    roots::root::Root,
     spiffe::Name,
     state::State,
     time::Timestamp,
-    tombstone::Withdrawn,
 };
 
 /// Maximum number of revoked roots and JWT-SVID keys that agents receive with the trust bundle.

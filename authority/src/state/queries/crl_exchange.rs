@@ -1,8 +1,8 @@
 //! Selects the CRLs and reports that another datacenter lacks.
 
 use crate::{
-    crl::sync::{CrlInventory, CrlItem, INVENTORY_KEYS},
     id::Revision,
+    revocation::crl::sync::{CrlInventory, CrlItem, INVENTORY_KEYS},
     state::State,
 };
 

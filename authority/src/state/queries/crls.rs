@@ -1,13 +1,13 @@
 //! Determines whether a verifier may subscribe to CRLs, and which changes its subscription rules out.
 
 use crate::{
-    crl::subscriber::{
-        SUBSCRIBERS_MAX, SUBSCRIBERS_PER_AGENT_MAX, SUBSCRIBERS_PER_NAMESPACE_MAX, Subscriber, SubscriberId,
-    },
     levels::{CRLS, TENANT_SHARES},
     outcome::Rejection,
-    party::ProgramToken,
     plan::crl::first_subscription_gap,
+    revocation::crl::subscriber::{
+        SUBSCRIBERS_MAX, SUBSCRIBERS_PER_AGENT_MAX, SUBSCRIBERS_PER_NAMESPACE_MAX, Subscriber, SubscriberId,
+    },
+    roots::party::ProgramToken,
     state::{State, check, revocation::crl_subscribers::check_subscriber_id},
 };
 

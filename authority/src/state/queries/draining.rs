@@ -1,14 +1,16 @@
 //! Determines what still depends on a retired root, from the issuance log and the status that each datacenter reports.
 
 use crate::{
-    error_text::counted,
     id::NodeId,
     levels::MESH_TRUST,
     outcome::Rejection,
-    root::{Root, RootPhase},
-    rotation::{CLOCK_SKEW, RootProgress, RotationProgress},
+    roots::{
+        root::{Root, RootPhase},
+        rotation::{CLOCK_SKEW, RootProgress, RotationProgress},
+    },
     spiffe::Name,
     state::{State, check},
+    text::error_text::counted,
     time::Timestamp,
 };
 

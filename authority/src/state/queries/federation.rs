@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use crate::{
-    acl::Token,
+    access::acl::Token,
     command::Command,
-    exposure::Withdrawals,
     federation::{Datacenter, Table},
     id::Revision,
     levels::PARTNER_WAIT,
-    partners::BundleHost,
-    revocation::RevokedIssuer,
+    revocation::{RevokedIssuer, exposure::Withdrawals},
+    roots::partners::BundleHost,
     state::State,
     time::Timestamp,
 };

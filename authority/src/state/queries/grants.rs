@@ -2,18 +2,16 @@
 //! under a root that its Kubernetes cluster has not stored.
 
 use crate::{
-    acl::AccessorId,
-    issuance::{Grant, HolderId, Issuance, ServiceAccount},
-    leaf::check_local,
+    access::{acl::AccessorId, login::KUBERNETES},
+    issuance::{Grant, HolderId, Issuance, ServiceAccount, leaf::check_local},
     levels::{PROXIES, TRUST},
-    login::KUBERNETES,
     outcome::Rejection,
-    redacted::Redacted,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::{
         State, check,
         issuance::leaves::{OBJECT_NAME_BYTES_MAX, refused},
     },
+    text::redacted::Redacted,
     x509::dns_name::{DnsName, LINKERD_SERVICE},
 };
 

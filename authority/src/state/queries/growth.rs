@@ -1,7 +1,7 @@
 //! Classifies the commands that permanently grow the state. When disks are nearly full, these commands are rejected and
 //! all others are still accepted.
 
-use crate::{acme::AcmeCommand, command::Command, id::Revision, state::State};
+use crate::{access::acme::AcmeCommand, command::Command, id::Revision, state::State};
 
 impl State {
     /// Returns whether a command adds a leaf record or another record that persists until it is deleted.

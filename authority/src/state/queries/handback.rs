@@ -1,15 +1,17 @@
 //! Builds the records that a secondary hands back after a takeover.
 
 use crate::{
-    exposure::REVOKED_SERVERS_MAX,
     federation::{EmergencyControls, Page, RemoteIssuer},
     id::Revision,
     levels::{TOMBSTONES, readers::is_readable},
-    revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
+    recovery::takeover::{HANDBACK_HOLD_MAX, HandbackPart},
+    revocation::{
+        REVOCATIONS_PER_BATCH_MAX, Revocation,
+        exposure::REVOKED_SERVERS_MAX,
+        tombstone::{TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
+    },
     spiffe::Name,
     state::State,
-    takeover::{HANDBACK_HOLD_MAX, HandbackPart},
-    tombstone::{TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
 };
 
 // These counts keep each part below 200 KiB, within the size limit of a request between datacenters.

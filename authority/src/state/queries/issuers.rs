@@ -4,15 +4,17 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use crate::{
-    exposure::{ISSUER_CERTIFICATES_BYTES_MAX, IssuerSummary},
     id::{KeyId, NodeId},
-    issuance::IssuanceRecord,
-    issuer::{Issuer, IssuerReference},
+    issuance::{
+        IssuanceRecord,
+        issuer::{Issuer, IssuerReference},
+    },
     key::Der,
     levels::WITHDRAWN_ISSUERS,
     outcome::Rejection,
+    recovery::takeover::LostServers,
+    revocation::exposure::{ISSUER_CERTIFICATES_BYTES_MAX, IssuerSummary},
     state::State,
-    takeover::LostServers,
     time::Timestamp,
     x509::CertificateFacts,
 };

@@ -1,6 +1,6 @@
 //! Determines which agents lack the latest trust bundle, from the reports of their servers.
 
-use crate::{agent::LaggingAgents, id::NodeId, state::State};
+use crate::{cluster::agent::LaggingAgents, id::NodeId, state::State};
 
 impl State {
     /// Returns the lagging agents that a server has reported, except the named ones that were removed since.

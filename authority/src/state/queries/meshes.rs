@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use crate::{
     id::{KeyId, Revision},
     levels::MESH_TRUST,
-    mesh::{LinkerdAnchors, MeshKind, OutdatedMesh, ProxyCount, ProxyReport, RootProxies},
-    rotation::{Rotation, RotationCause},
+    roots::{
+        mesh::{LinkerdAnchors, MeshKind, OutdatedMesh, ProxyCount, ProxyReport, RootProxies},
+        rotation::{Rotation, RotationCause},
+    },
     spiffe::Name,
     state::State,
     time::Timestamp,

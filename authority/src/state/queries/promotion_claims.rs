@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    exposure::RevokedServer,
     id::NodeId,
     levels::{PROMOTION_LIMITS, TAKEOVER, readers::Reader},
-    promotion::ClaimRefusal,
+    recovery::promotion::ClaimRefusal,
+    revocation::exposure::RevokedServer,
     spiffe::Name,
     state::State,
 };

@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    compromise::ExposedProvider,
-    external_ca::{CredentialVersion, ExternalProvider},
     id::NodeId,
+    revocation::compromise::ExposedProvider,
+    roots::external_ca::{CredentialVersion, ExternalProvider},
     state::State,
     time::Timestamp,
 };

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::{
-    exposure::{IssuerSummary, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter},
     id::Revision,
+    issuance::trust::JWT_SVID_TTL_MAX,
     levels::EXPOSURE,
+    revocation::exposure::{IssuerSummary, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter},
     spiffe::Name,
     state::State,
     time::Timestamp,
-    trust::JWT_SVID_TTL_MAX,
 };
 
 impl State {

@@ -1,6 +1,6 @@
 //! Finds the revision that a blocking query waits on.
 
-use crate::{id::Revision, intention::Party, outcome::WatchKey, state::State, time::Timestamp};
+use crate::{access::intention::Party, id::Revision, outcome::WatchKey, state::State, time::Timestamp};
 
 impl State {
     /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.

@@ -5,15 +5,17 @@
 
 use crate::{
     Command,
-    acl::{
-        Policy, Role, Token,
-        annotations::AclObject,
-        namespace::{reserve, share},
-        policy::POLICIES_MAX,
-        role::ROLES_MAX,
-        token::TOKENS_MAX,
+    access::{
+        acl::{
+            Policy, Role, Token,
+            annotations::AclObject,
+            namespace::{reserve, share},
+            policy::POLICIES_MAX,
+            role::ROLES_MAX,
+            token::TOKENS_MAX,
+        },
+        intention::bounds::INTENTIONS_MAX,
     },
-    intention::bounds::INTENTIONS_MAX,
     issuance::ISSUANCES_MAX,
     outcome::Rejection,
     spiffe::DEFAULT_NAMESPACE,

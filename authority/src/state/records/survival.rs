@@ -2,7 +2,7 @@
 //! The simulator checks every handback and every recovery against this table.
 
 use super::StateRecord;
-use crate::root::Ca;
+use crate::roots::root::Ca;
 
 /// How one kind of record survives the loss of its datacenter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,11 +7,11 @@ use crate::{
     federation::Table,
     id::Revision,
     outcome::{Outcome, Rejection, WatchKey},
-    root::{Ca, Root, RootPhase},
+    recovery::takeover::{LostServers, ReplicaPosition, Takeover},
+    revocation::tombstone::Lineage,
+    roots::root::{Ca, Root, RootPhase},
     spiffe::Name,
     state::{ApplyContext, ClusterState, FederationState, RevocationState, RootsState},
-    takeover::{LostServers, ReplicaPosition, Takeover},
-    tombstone::Lineage,
 };
 
 impl RecoveryState {

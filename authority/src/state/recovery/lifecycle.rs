@@ -7,9 +7,11 @@ use super::RecoveryState;
 use crate::{
     federation::Datacenter,
     levels::{TAKEOVER, TAKEOVER_REPAIRS, readers::Reader},
+    recovery::{
+        switchover::SwitchoverPhase,
+        takeover::{LostServers, ReplicaPosition, Takeover},
+    },
     state::{ApplyContext, ClusterState, FederationState, commands::reattachment::Reattachment},
-    switchover::SwitchoverPhase,
-    takeover::{LostServers, ReplicaPosition, Takeover},
 };
 
 impl RecoveryState {

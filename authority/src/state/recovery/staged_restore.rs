@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::RecoveryState;
 use crate::{
     outcome::{Outcome, Rejection},
-    restore::{RESTORE_CHUNKS_MAX, RestoreChunk, STAGED_RESTORE_TTL, StagedChunk},
+    recovery::restore::{RESTORE_CHUNKS_MAX, RestoreChunk, STAGED_RESTORE_TTL, StagedChunk},
     state::{ApplyContext, check},
 };
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::RecoveryState;
 use crate::{
     outcome::WatchKey,
+    recovery::switchover::{Switchover, SwitchoverId, SwitchoverPhase},
     state::ApplyContext,
-    switchover::{Switchover, SwitchoverId, SwitchoverPhase},
 };
 
 impl RecoveryState {

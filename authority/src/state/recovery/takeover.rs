@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::RecoveryState;
 use crate::{
     id::KeyId,
+    issuance::trust::FederatedBundle,
     levels::TAKEOVER_REPAIRS,
     outcome::{Outcome, WatchKey},
-    root::Root,
+    recovery::takeover::{FORMER_TAKEOVERS_MAX, LostServers, ReplicaPosition, Takeover},
+    roots::root::Root,
     state::{ApplyContext, ClusterState, FederationState, RootsState},
-    takeover::{FORMER_TAKEOVERS_MAX, LostServers, ReplicaPosition, Takeover},
     time::Timestamp,
-    trust::FederatedBundle,
 };
 
 impl RecoveryState {

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use super::RevocationState;
 use crate::{
-    compromise::{COMPROMISED_MAX, CompromisedServer},
-    exposure::{REVOKED_SERVERS_MAX, RevokedServer},
     id::NodeId,
     outcome::{Rejection, WatchKey},
+    revocation::{
+        compromise::{COMPROMISED_MAX, CompromisedServer},
+        exposure::{REVOKED_SERVERS_MAX, RevokedServer},
+    },
     spiffe::Name,
     state::{ApplyContext, ClusterState, check},
 };

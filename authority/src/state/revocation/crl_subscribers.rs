@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use super::RevocationState;
 use crate::{
-    crl::{
+    id::KeyId,
+    issuance::issuer::IssuerPhase,
+    outcome::{Rejection, WatchKey},
+    revocation::crl::{
         CrlReport, LATE_AFTER,
         subscriber::{SUBSCRIBER_ID_BYTES_MAX, Subscriber, SubscriberId},
     },
-    id::KeyId,
-    issuer::IssuerPhase,
-    outcome::{Rejection, WatchKey},
-    party::ProgramToken,
-    redacted::Redacted,
+    roots::party::ProgramToken,
     spiffe::Name,
     state::{ApplyContext, ClusterState, IssuanceState, check},
+    text::redacted::Redacted,
 };
 
 impl RevocationState {

@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use super::{RevocationState, crl_subscribers::check_subscriber_id};
 use crate::{
-    agent::LAGGING_NAMED_MAX,
-    crl::{CRLS_MAX, Crl, CrlRecord, Crls, DatacenterCrlReport, TrustedSigners, WITHDRAWN_SERIALS_MAX},
+    cluster::agent::LAGGING_NAMED_MAX,
     federation::DATACENTERS_MAX,
-    issuer::ISSUERS_MAX,
+    issuance::issuer::ISSUERS_MAX,
     key::CERTIFICATE_BYTES_MAX,
     outcome::{Rejection, WatchKey},
-    root::ROOTS_MAX,
+    revocation::crl::{CRLS_MAX, Crl, CrlRecord, Crls, DatacenterCrlReport, TrustedSigners, WITHDRAWN_SERIALS_MAX},
+    roots::root::ROOTS_MAX,
     spiffe::Name,
     state::{ApplyContext, ClusterState, FederationState, RootsState, check},
     x509::crl::{CRL_BYTES_MAX, CRL_ENTRIES_MAX},

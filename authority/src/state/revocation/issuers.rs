@@ -6,14 +6,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{RevocationState, removed_datacenters::check_shared_removal};
 use crate::{
-    exposure::{
-        CROSS_SIGNATURES_MAX, ISSUER_CERTIFICATES_BYTES_MAX, REMOVED_DATACENTERS_MAX, REVOKED_SERVERS_MAX, Withdrawals,
-    },
     id::KeyId,
     key::Der,
     levels::{COMPROMISE, EXPOSURE, REVOKED_ROOT_ISSUERS},
     outcome::{Rejection, WatchKey},
-    revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
+    revocation::{
+        REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers,
+        exposure::{
+            CROSS_SIGNATURES_MAX, ISSUER_CERTIFICATES_BYTES_MAX, REMOVED_DATACENTERS_MAX, REVOKED_SERVERS_MAX,
+            Withdrawals,
+        },
+    },
     state::{ApplyContext, ClusterState, IssuanceState, RootsState, check},
 };
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use super::RevocationState;
 use crate::{
-    ca_config::LEAF_TTL_MAX,
     federation::Table,
     id::{Revision, Serial},
     issuance::BACKDATING,
     levels::EXTENDED_REVOCATIONS,
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, Revocations},
+    roots::ca_config::LEAF_TTL_MAX,
     state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::RevocationState;
-use crate::{crl::Crls, state::commands::reattachment::Reattachment};
+use crate::{revocation::crl::Crls, state::commands::reattachment::Reattachment};
 
 impl RevocationState {
     pub(in crate::state) fn on_recover(&mut self) {

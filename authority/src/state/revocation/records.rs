@@ -6,8 +6,7 @@ use imbl::ordmap::DiffItem;
 
 use super::RevocationState;
 use crate::{
-    crl::CrlStateRecord,
-    revocation::Revocation,
+    revocation::{Revocation, crl::CrlStateRecord, tombstone::Withdrawn},
     state::{
         InvalidSnapshot, StateRecord,
         differences::{Differences, Subject},
@@ -16,7 +15,6 @@ use crate::{
             sections::{Section, Sections},
         },
     },
-    tombstone::Withdrawn,
 };
 
 impl RevocationState {

@@ -6,14 +6,18 @@ use uuid::Uuid;
 
 use super::RevocationState;
 use crate::{
-    exposure::{CROSS_SIGNATURES_MAX, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter, SHARED_ISSUERS_MAX},
     id::KeyId,
     outcome::{Rejection, WatchKey},
-    redacted::Redacted,
-    revocation::REASON_BYTES_MAX,
-    root::ROOTS_MAX,
+    revocation::{
+        REASON_BYTES_MAX,
+        exposure::{
+            CROSS_SIGNATURES_MAX, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter, SHARED_ISSUERS_MAX,
+        },
+    },
+    roots::root::ROOTS_MAX,
     spiffe::Name,
     state::{ApplyContext, ClusterState, RootsState, check},
+    text::redacted::Redacted,
 };
 
 impl RevocationState {

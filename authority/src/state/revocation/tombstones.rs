@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use super::RevocationState;
 use crate::{
-    acl::Token,
+    access::acl::Token,
     federation::Table,
     id::KeyId,
-    issuer::IssuerReference,
+    issuance::{
+        issuer::IssuerReference,
+        trust::{FederatedBundle, JwtKey},
+    },
     levels::TOMBSTONES,
     outcome::WatchKey,
+    revocation::tombstone::{NEVER, Tombstone, Tombstones, Withdrawn},
     state::{ApplyContext, ClusterState, RootsState},
     time::Timestamp,
-    tombstone::{NEVER, Tombstone, Tombstones, Withdrawn},
-    trust::{FederatedBundle, JwtKey},
 };
 
 impl From<&Token> for Tombstone {

@@ -3,11 +3,10 @@
 
 use super::RootsState;
 use crate::{
-    agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
+    cluster::agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
     outcome::{Outcome, Rejection, WatchKey},
-    partners::BundleHost,
-    root::Root,
+    roots::{partners::BundleHost, root::Root},
     state::{ApplyContext, ClusterState, Revisions, check, revisions::BUNDLE},
 };
 

@@ -2,12 +2,14 @@
 
 use super::RootsState;
 use crate::{
-    exposure::RootWarning,
     id::{KeyId, Revision},
     levels::EXPIRED_SERVER_CA,
     outcome::{Outcome, Rejection},
-    root::{Ca, NewRoot, Root, RootPhase},
-    rotation::{PendingActivation, Rotation, RotationCause, TaintedRoot},
+    revocation::exposure::RootWarning,
+    roots::{
+        root::{Ca, NewRoot, Root, RootPhase},
+        rotation::{PendingActivation, Rotation, RotationCause, TaintedRoot},
+    },
     state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check},
     x509::public_key::names_itself_as_issuer,
 };

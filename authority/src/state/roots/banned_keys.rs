@@ -6,10 +6,12 @@ use crate::{
     id::KeyId,
     levels::BANNED_ROOT_KEYS,
     outcome::{Rejection, WatchKey},
-    root::{BANNED_ROOT_KEYS_MAX, Ca, NewRoot, ROOTS_MAX, RootPhase},
-    rotation::TaintedRoot,
+    revocation::tombstone::{NEVER, Tombstone, Withdrawn},
+    roots::{
+        root::{BANNED_ROOT_KEYS_MAX, Ca, NewRoot, ROOTS_MAX, RootPhase},
+        rotation::TaintedRoot,
+    },
     state::{ApplyContext, ClusterState, check},
-    tombstone::{NEVER, Tombstone, Withdrawn},
     x509::public_key::certified_key_id,
 };
 

@@ -5,11 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use super::RootsState;
 use crate::{
-    ca_config::{CaConfig, LeafLifetimes, StoredCaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
     id::Revision,
     key::KeyKind,
     outcome::{Outcome, Rejection, WatchKey},
-    rotation::{ROTATION_PERIOD_LEAVES_MIN, ROTATION_PERIOD_MAX, RotationRequest},
+    roots::{
+        ca_config::{CaConfig, LeafLifetimes, StoredCaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
+        rotation::{ROTATION_PERIOD_LEAVES_MIN, ROTATION_PERIOD_MAX, RotationRequest},
+    },
     state::{ApplyContext, ClusterState, IssuanceState, check},
     time::{Timestamp, format_go_duration},
 };

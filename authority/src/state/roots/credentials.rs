@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::RootsState;
 use crate::{
-    external_ca::{CredentialVersion, ExternalProvider, ProviderWrite},
     id::{NodeId, Revision},
     outcome::{Outcome, Rejection, WatchKey},
+    roots::external_ca::{CredentialVersion, ExternalProvider, ProviderWrite},
     state::{ApplyContext, ClusterState},
 };
 

@@ -5,11 +5,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{RootsState, banned_keys::root_key_id};
 use crate::{
-    exposure::{CROSS_SIGNATURES_MAX, CrossSignature, IssuerSummary, RemovedDatacenter, RootWarning},
     id::KeyId,
     levels::EXPOSURE,
     outcome::WatchKey,
-    root::{Ca, Root},
+    revocation::exposure::{CROSS_SIGNATURES_MAX, CrossSignature, IssuerSummary, RemovedDatacenter, RootWarning},
+    roots::root::{Ca, Root},
     state::{ApplyContext, ClusterState, IssuanceState},
 };
 

@@ -4,8 +4,10 @@ use super::RootsState;
 use crate::{
     id::KeyId,
     outcome::WatchKey,
-    root::Root,
-    rotation::{CLOCK_SKEW, Fence},
+    roots::{
+        root::Root,
+        rotation::{CLOCK_SKEW, Fence},
+    },
     spiffe::Name,
     state::{ApplyContext, ClusterState, IssuanceState, RootDependency},
     time::Timestamp,

@@ -9,12 +9,14 @@ use crate::{
     id::KeyId,
     levels::UNLOGGED_ROOTS,
     outcome::{Outcome, Rejection, WatchKey},
-    redacted::Redacted,
+    recovery::takeover::RootKeyLocation,
     revocation::REASON_BYTES_MAX,
-    root::{BUILTIN, Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
-    rotation::{ACK_TIMEOUT, FORGOTTEN_ACTIVATIONS_MAX, RootSource, Rotation, RotationCause, RotationRequest},
+    roots::{
+        root::{BUILTIN, Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
+        rotation::{ACK_TIMEOUT, FORGOTTEN_ACTIVATIONS_MAX, RootSource, Rotation, RotationCause, RotationRequest},
+    },
     state::{ApplyContext, ClusterState, IssuanceState, check, cluster::recipients::check_sealed_key},
-    takeover::RootKeyLocation,
+    text::redacted::Redacted,
 };
 
 impl RootsState {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use super::RootsState;
 use crate::{
-    exposure::RootWarning,
     federation::Datacenter,
     id::{Digest, KeyId},
-    mesh::MeshTrust,
     outcome::WatchKey,
-    partners::BundleHost,
-    party::{PartyConnection, PartyId},
-    root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
+    revocation::exposure::RootWarning,
+    roots::{
+        mesh::MeshTrust,
+        partners::BundleHost,
+        party::{PartyConnection, PartyId},
+        root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
+    },
     state::{ApplyContext, ClusterState, commands::reattachment::Reattachment},
 };
 

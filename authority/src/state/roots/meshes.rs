@@ -7,11 +7,14 @@ use super::RootsState;
 use crate::{
     id::{KeyId, Revision},
     levels::{MESH_TRUST, ROTATION_SETTINGS},
-    mesh::{
-        ANCHORS_MAX, LinkerdAnchors, MeshConfirmation, MeshKind, MeshTrust, ProxyAnnouncement, ProxyCount, ProxyReport,
-    },
     outcome::{Outcome, Rejection, WatchKey},
-    root::{Ca, ROOTS_MAX, Root},
+    roots::{
+        mesh::{
+            ANCHORS_MAX, LinkerdAnchors, MeshConfirmation, MeshKind, MeshTrust, ProxyAnnouncement, ProxyCount,
+            ProxyReport,
+        },
+        root::{Ca, ROOTS_MAX, Root},
+    },
     spiffe::Name,
     state::{ApplyContext, ClusterState, FederationState, IssuanceState, check},
     time::Timestamp,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use super::RootsState;
 use crate::{
-    crl::subscriber::SubscriberId,
     id::{KeyId, NodeId},
     levels::LOADED_TRUST,
     outcome::{Rejection, WatchKey},
-    party::{
+    revocation::crl::subscriber::SubscriberId,
+    roots::party::{
         KeyRemoval, LoadedTrust, Parties, PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport,
         REPORTED_ROOTS_MAX,
     },

@@ -8,12 +8,14 @@ use sha2::{Digest as _, Sha256};
 use super::RootsState;
 use crate::{
     id::{Digest, NodeId},
+    issuance::trust::BundleVersion,
     levels::TRUST,
     outcome::{Outcome, Rejection, WatchKey},
-    partners::{BundleHost, PartnerPolling, REFRESH_HINT_MAX},
-    root::{Ca, Root, RootPhase},
+    roots::{
+        partners::{BundleHost, PartnerPolling, REFRESH_HINT_MAX},
+        root::{Ca, Root, RootPhase},
+    },
     state::{ApplyContext, ClusterState, FederationState, IssuanceState, check},
-    trust::BundleVersion,
 };
 
 impl RootsState {

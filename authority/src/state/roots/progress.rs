@@ -6,13 +6,15 @@ use uuid::Uuid;
 
 use super::RootsState;
 use crate::{
-    agent::Acknowledgement,
+    cluster::agent::Acknowledgement,
     id::Revision,
     levels::FORGOTTEN_ACTIVATIONS,
     outcome::{Outcome, Rejection, WatchKey},
-    partners::BundleHost,
-    root::ROOTS_MAX,
-    rotation::{FORGOTTEN_ACTIVATIONS_MAX, ReportedProgress, RotationProgress},
+    roots::{
+        partners::BundleHost,
+        root::ROOTS_MAX,
+        rotation::{FORGOTTEN_ACTIVATIONS_MAX, ReportedProgress, RotationProgress},
+    },
     spiffe::Name,
     state::{ApplyContext, ClusterState, FederationState, check},
     time::Timestamp,

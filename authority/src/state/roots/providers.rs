@@ -5,11 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use super::RootsState;
 use crate::{
-    external_ca::{EXTERNAL_PROVIDERS_MAX, ExternalProvider, LOCATION_BYTES_MAX, RequestedRoot},
     id::{KeyId, Revision},
     key::REQUEST_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
-    root::PROVIDER_BYTES_MAX,
+    roots::{
+        external_ca::{EXTERNAL_PROVIDERS_MAX, ExternalProvider, LOCATION_BYTES_MAX, RequestedRoot},
+        root::PROVIDER_BYTES_MAX,
+    },
     state::{ApplyContext, ClusterState, check, cluster::recipients::check_sealed_key},
 };
 

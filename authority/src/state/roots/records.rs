@@ -6,11 +6,13 @@ use imbl::ordmap::DiffItem;
 
 use super::RootsState;
 use crate::{
-    agent::Acknowledgement,
-    exposure::CrossSignature,
-    partners::PartnerPolling,
-    root::{Ca, Root, RootPhase},
-    rotation::{PendingActivation, ReportedProgress},
+    cluster::agent::Acknowledgement,
+    revocation::exposure::CrossSignature,
+    roots::{
+        partners::PartnerPolling,
+        root::{Ca, Root, RootPhase},
+        rotation::{PendingActivation, ReportedProgress},
+    },
     spiffe::Name,
     state::{
         ClusterState, FederationState, InvalidSnapshot, StateHead, StateRecord,

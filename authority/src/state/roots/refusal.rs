@@ -5,8 +5,10 @@ use super::RootsState;
 use crate::{
     federation::{CaTable, Change, EmergencyControls},
     outcome::Rejection,
-    root::{Root, RootPhase},
-    rotation::TaintedRoot,
+    roots::{
+        root::{Root, RootPhase},
+        rotation::TaintedRoot,
+    },
     spiffe::TrustDomain,
     state::ClusterState,
 };

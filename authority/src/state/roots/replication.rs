@@ -5,8 +5,10 @@ use crate::{
     federation::{CaTable, EmergencyControls},
     id::KeyId,
     outcome::Rejection,
-    root::{Ca, ROOTS_MAX, Root, RootPhase},
-    rotation::PendingActivation,
+    roots::{
+        root::{Ca, ROOTS_MAX, Root, RootPhase},
+        rotation::PendingActivation,
+    },
     state::{ApplyContext, ClusterState, IssuanceState, check},
 };
 

@@ -7,8 +7,10 @@ use crate::{
     id::Revision,
     levels::{CLOCKS, EXPOSURE, PERMISSIONS, ROTATIONS},
     outcome::Rejection,
-    root::{Ca, Root, RootPhase},
-    rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
+    roots::{
+        root::{Ca, Root, RootPhase},
+        rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
+    },
     state::{ApplyContext, ClusterState, check},
 };
 

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use super::{RootsState, banned_keys::root_key_id};
 use crate::{
-    ca_config::StoredCaConfig,
+    cluster::member::ServerCertificate,
     command::Bootstrap,
     id::{KeyId, Revision},
     key::{CERTIFICATE_BYTES_MAX, KeyKind},
-    member::ServerCertificate,
     outcome::{Outcome, Rejection, WatchKey},
-    root::{Ca, NewRoot, PROVIDER_BYTES_MAX, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, RootSet, SealedKey},
+    roots::{
+        ca_config::StoredCaConfig,
+        root::{Ca, NewRoot, PROVIDER_BYTES_MAX, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, RootSet, SealedKey},
+    },
     state::{
         ApplyContext, ClusterState, check, cluster::recipients::check_sealed_key,
         federation::datacenters::check_server_roots_bytes,

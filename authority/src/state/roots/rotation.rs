@@ -8,12 +8,14 @@ use crate::{
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
     levels::{CLOCKS, EXTERNAL_ROOTS},
-    mesh::MeshConfirmation,
     outcome::{Outcome, Rejection, WatchKey},
-    root::{Ca, CrossCert, NewRoot, PROVIDER_BYTES_MAX, Root, RootPhase},
-    rotation::{
-        ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, RootSource, Rotation, RotationCause, RotationControl, RotationEnd,
-        RotationRequest,
+    roots::{
+        mesh::MeshConfirmation,
+        root::{Ca, CrossCert, NewRoot, PROVIDER_BYTES_MAX, Root, RootPhase},
+        rotation::{
+            ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, RootSource, Rotation, RotationCause, RotationControl,
+            RotationEnd, RotationRequest,
+        },
     },
     state::{ApplyContext, ClusterState, IssuanceState, check},
     time::Timestamp,

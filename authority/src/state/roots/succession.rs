@@ -9,8 +9,8 @@ use crate::{
     key::Der,
     levels::BACKUPS,
     outcome::{Outcome, Rejection, WatchKey},
-    restore::FORMER_SERVER_ROOTS_MAX,
-    root::{Ca, NewRoot},
+    recovery::restore::FORMER_SERVER_ROOTS_MAX,
+    roots::root::{Ca, NewRoot},
     state::{ApplyContext, ClusterState, federation::datacenters::check_server_roots_bytes},
 };
 

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use super::RootsState;
 use crate::{
-    exposure::RootWarning,
     id::{FeatureLevel, KeyId},
     levels::{BANNED_ROOT_KEYS, EXPOSURE},
     outcome::{Outcome, Rejection, WatchKey},
-    root::{Ca, Root, RootPhase},
-    rotation::{RotationCause, RotationEnd},
+    revocation::exposure::RootWarning,
+    roots::{
+        root::{Ca, Root, RootPhase},
+        rotation::{RotationCause, RotationEnd},
+    },
     state::{ApplyContext, ClusterState, Revisions, check},
     time::Timestamp,
 };

@@ -8,9 +8,9 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyUsagePurpose, SanType}
 use super::*;
 use crate::{
     id::{NodeId, Revision, Serial},
+    issuance::leaf::end_entity_template,
     key::{KeyKind, Signer},
-    leaf::end_entity_template,
-    root::{CrossCert, NewRoot, Root, RootPhase},
+    roots::root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::Identity,
     x509::{
         authority::{SignedCertificate, Subject, sign_root},

@@ -6,9 +6,9 @@ use x509_parser::{prelude::FromDer, revocation_list::CertificateRevocationList};
 
 use super::*;
 use crate::{
-    crl::CrlRecord,
     key::KeyKind,
-    root::NewRoot,
+    revocation::crl::CrlRecord,
+    roots::root::NewRoot,
     x509::testing::{DAY, NOW, TestSigner, authority, create_cross_cert, key, make_issuer, make_root},
 };
 

@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     id::Revision,
     key::Signer as _,
-    root::{NewRoot, RootPhase},
+    roots::root::{NewRoot, RootPhase},
     x509::{
         authority::{SignedCertificate, Subject, sign_root},
         chain::{INTERMEDIATES_MAX, Usage, verify_chain},
@@ -160,7 +160,7 @@ fn rotation_between_two_deep_hierarchies_fits_the_intermediate_limit() {
 
     let (old, old_top) = deep(30);
     let (new, new_top) = deep(40);
-    assert_eq!(old.chain.len(), crate::root::ROOT_CHAIN_MAX - 1);
+    assert_eq!(old.chain.len(), crate::roots::root::ROOT_CHAIN_MAX - 1);
 
     let served = serve(&old, &new, &[&old.root, &new.root, &old_top, &new_top]);
     assert_eq!(served.len(), INTERMEDIATES_MAX);

@@ -5,8 +5,8 @@ use std::{fmt, time::Duration};
 
 use crate::{
     id::KeyId,
-    leaf::ExcludedNames,
-    root::ROOT_CHAIN_MAX,
+    issuance::leaf::ExcludedNames,
+    roots::root::ROOT_CHAIN_MAX,
     spiffe::TrustDomain,
     time::{Timestamp, format_go_duration},
     x509::{chain_file::ChainFileError, extension::ConstrainedName, facts::CertificateError},

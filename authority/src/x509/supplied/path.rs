@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use super::{CertificateLabel, SuppliedCertificate, SuppliedError, check_link, check_links};
 use crate::{
     key::{Der, PublicKey},
-    root::ROOT_CHAIN_MAX,
+    roots::root::ROOT_CHAIN_MAX,
     time::Timestamp,
     x509::{facts::CertificateFacts, name::name_text},
 };

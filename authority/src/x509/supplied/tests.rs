@@ -569,7 +569,7 @@ fn the_path_is_built_from_any_order_with_duplicates_and_superseded_certificates(
 #[test]
 fn dns_constraints_of_the_companys_root_are_kept_and_agree_with_the_verifier() {
     use crate::{
-        leaf::LeafProfile,
+        issuance::leaf::LeafProfile,
         x509::{CsrLimits, RequestedName, VerifiedCsr, build_csr, dns_constraints::DnsConstraints},
     };
 

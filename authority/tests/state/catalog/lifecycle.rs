@@ -1,7 +1,7 @@
 //! What happens to instances when their agent, namespace or datacenter changes.
 
 use carrack_authority::{
-    WatchKey, agent::AgentToken, catalog::DISCONNECTED_RETENTION, id::Revision, state::StateRecord,
+    WatchKey, catalog::DISCONNECTED_RETENTION, cluster::agent::AgentToken, id::Revision, state::StateRecord,
 };
 
 use super::*;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Rejection, WatchKey,
-    acl::{Policy, Token, parse_namespaced_rules},
+    access::acl::{Policy, Token, parse_namespaced_rules},
     catalog::{FAILOVER_DATACENTERS_MAX, QUERIES_MAX, QueryId, QueryTarget},
     id::{FeatureLevel, Revision},
     plan::restore::RestoreAction,
-    restore::{RestoreChange, RestoreChunk},
+    recovery::restore::{RestoreChange, RestoreChunk},
     state::StateRecord,
 };
 use uuid::Uuid;

@@ -1,7 +1,7 @@
 //! The rules and permissions that a registration must satisfy.
 
 use carrack_authority::{
-    acl::Authorizer,
+    access::acl::Authorizer,
     catalog::{GATEWAY_SERVICE, InvalidInstance, may_discover},
 };
 

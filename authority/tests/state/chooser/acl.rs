@@ -2,9 +2,11 @@
 
 use carrack_authority::{
     Command, State,
-    acl::annotations::{AclObject, AnnotatedObject, Annotations, WrittenForm},
-    acl::secrets::{EncryptedSecret, TokenSecretKey},
-    acl::{AccessorId, PolicyId, RoleId, ServiceIdentity, Token},
+    access::acl::{
+        AccessorId, PolicyId, RoleId, ServiceIdentity, Token,
+        annotations::{AclObject, AnnotatedObject, Annotations, WrittenForm},
+        secrets::{EncryptedSecret, TokenSecretKey},
+    },
     id::Revision,
     time::Timestamp,
 };

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, ServiceIdentity, Token},
-    acme::{
-        AccountKey, AcmeAccount, AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, Finalization, NewCredential,
-        OrderExtension,
+    access::{
+        acl::{AccessorId, ServiceIdentity, Token},
+        acme::{
+            AccountKey, AcmeAccount, AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, Finalization,
+            NewCredential, OrderExtension,
+        },
     },
     issuance::{Grant, Holder, HolderId, Issuance},
     levels::ACME_EXTENSIONS,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, State,
-    agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode, ProvenPod},
-    crl::subscriber::SubscriberId,
+    cluster::agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode, ProvenPod},
     id::Revision,
     levels::{POD_AGENTS, readers::Reader},
-    party::{PARTIES_PER_COMMAND_MAX, PartyCommand, PartyDisconnection, PartyId, PartyReport},
+    revocation::crl::subscriber::SubscriberId,
+    roots::party::{PARTIES_PER_COMMAND_MAX, PartyCommand, PartyDisconnection, PartyId, PartyReport},
     time::Timestamp,
 };
 

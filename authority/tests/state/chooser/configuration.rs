@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    ca_config::{CaConfig, CaSettings},
-    external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
     id::Revision,
     key::KeyKind,
     levels::{LEAF_LIFETIMES, PROVIDER_CREDENTIALS},
+    roots::{
+        ca_config::{CaConfig, CaSettings},
+        external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
+    },
 };
 
 use super::Chooser;

@@ -4,13 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     State,
-    crl::subscriber::{Subscriber, SubscriberId},
-    crl::{Crl, CrlCommand, CrlGap, CrlRecord, DatacenterCrlReport},
     id::{KeyId, Revision},
     levels::TENANT_SHARES,
-    party::ProgramToken,
     plan::crl,
-    root::Ca,
+    revocation::crl::{
+        Crl, CrlCommand, CrlGap, CrlRecord, DatacenterCrlReport,
+        subscriber::{Subscriber, SubscriberId},
+    },
+    roots::{party::ProgramToken, root::Ca},
 };
 
 use super::Chooser;

@@ -5,9 +5,7 @@ use carrack_authority::{
     federation::{AdmitDatacenter, FederationToken, RemoteIssuer, Table},
     id::Revision,
     levels::readers::Reader,
-    mesh::ProxyAnnouncement,
-    partners::BundleHost,
-    root::Ca,
+    roots::{mesh::ProxyAnnouncement, partners::BundleHost, root::Ca},
     state::StateRecord,
     time::Timestamp,
 };

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, State,
-    intention::{Action, Effect, Intention},
+    access::intention::{Action, Effect, Intention},
 };
 use uuid::Uuid;
 

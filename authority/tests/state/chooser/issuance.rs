@@ -4,13 +4,15 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    acl::PolicyId,
+    access::acl::PolicyId,
     id::{NodeId, Serial},
-    issuance::{Grant, Holder, HolderId, Issuance, Review, ServiceAccount},
-    issuer::{Issuer, IssuerPhase, SignedIssuer},
+    issuance::{
+        Grant, Holder, HolderId, Issuance, Review, ServiceAccount,
+        issuer::{Issuer, IssuerPhase, SignedIssuer},
+        service_names::NameAssignment,
+    },
     levels::{EXTENDED_NAMES, RELEASED_LEAVES},
-    root::RootPhase,
-    service_names::NameAssignment,
+    roots::root::RootPhase,
     spiffe::{Identity, SpiffeId, SpiffePath},
     time::Timestamp,
     x509::leaf_name::LeafName,

@@ -4,12 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    acl::{ServiceIdentity, Token},
+    access::{
+        acl::{ServiceIdentity, Token},
+        login::{
+            AuthMethod, BindKind, BindingRule, KUBERNETES, Login, LoginGrant, NamespaceRule, NewLogin, PodBundle, UNIX,
+        },
+    },
     id::Revision,
     issuance::{Grant, Issuance},
-    login::{
-        AuthMethod, BindKind, BindingRule, KUBERNETES, Login, LoginGrant, NamespaceRule, NewLogin, PodBundle, UNIX,
-    },
     spiffe::Name,
     time::Timestamp,
 };

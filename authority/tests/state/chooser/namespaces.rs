@@ -2,11 +2,13 @@
 
 use carrack_authority::{
     Command, State,
-    acl::{Policy, Role, ServiceIdentity, Token},
-    intention::Action,
-    login::{BindKind, BindingRule},
+    access::{
+        acl::{Policy, Role, ServiceIdentity, Token},
+        intention::Action,
+        login::{BindKind, BindingRule},
+        traffic::TrafficObservation,
+    },
     spiffe::Name,
-    traffic::TrafficObservation,
 };
 use uuid::Uuid;
 

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, State,
-    import::{ImportChange, ImportStep, Migration},
-    intention::Action,
+    access::{
+        import::{ImportChange, ImportStep, Migration},
+        intention::Action,
+    },
     plan::restore::plan,
-    restore::RestoreChunk,
+    recovery::restore::RestoreChunk,
     state::StateRecord,
 };
 use uuid::Uuid;

@@ -2,12 +2,11 @@
 
 use carrack_authority::{
     Command, State,
-    exposure::Dismissal,
     id::NodeId,
-    issuer::IssuerReference,
+    issuance::issuer::IssuerReference,
     levels::{PROVIDER_CREDENTIALS, TENANT_SHARES, WITHDRAWN_ISSUERS},
-    revocation::Revocation,
-    root::Ca,
+    revocation::{Revocation, exposure::Dismissal},
+    roots::root::Ca,
     time::Timestamp,
 };
 

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, State,
     id::Revision,
-    root::{Ca, CrossCert, NewRoot, Root, RootPhase},
-    rotation::{RootSource, Rotation, RotationControl, RotationRequest},
+    roots::{
+        root::{Ca, CrossCert, NewRoot, Root, RootPhase},
+        rotation::{RootSource, Rotation, RotationControl, RotationRequest},
+    },
     time::Timestamp,
 };
 

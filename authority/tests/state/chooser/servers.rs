@@ -2,9 +2,9 @@
 
 use carrack_authority::{
     Command, State,
+    cluster::member::{AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
     id::{FeatureLevel, NodeId, Revision},
-    member::{AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
-    root::Ca,
+    roots::root::Ca,
     time::Timestamp,
 };
 

@@ -4,10 +4,12 @@ use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
     levels::{PAUSED_PROMOTION, PROMOTION_LIMITS, SWITCHOVER},
-    promotion::PromotionLimit,
-    root::{Ca, SealedKey},
-    switchover::{SwitchoverCommand, SwitchoverPhase},
-    takeover::RootKeyLocation,
+    recovery::{
+        promotion::PromotionLimit,
+        switchover::{SwitchoverCommand, SwitchoverPhase},
+        takeover::RootKeyLocation,
+    },
+    roots::root::{Ca, SealedKey},
 };
 
 use super::Chooser;

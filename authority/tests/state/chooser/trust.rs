@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use carrack_authority::{Command, State, mesh::MeshConfirmation, partners::BundleHost, root::Ca};
+use carrack_authority::{
+    Command, State,
+    roots::{mesh::MeshConfirmation, partners::BundleHost, root::Ca},
+};
 
 use super::Chooser;
 use crate::{scenario::datacenter_name, trust, world::*};

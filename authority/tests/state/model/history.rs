@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     Command, Outcome, Proposal, State,
+    access::login::KUBERNETES,
     id::{Digest, NodeId},
-    issuance::{BACKDATING, EMPTY_HEAD, Grant, Issuance, link},
-    issuer::IssuerPhase,
-    login::KUBERNETES,
-    root::RootPhase,
+    issuance::{BACKDATING, EMPTY_HEAD, Grant, Issuance, issuer::IssuerPhase, link},
+    roots::root::RootPhase,
     spiffe::{Identity, SpiffePath},
     x509::leaf_name::LeafName,
 };

@@ -7,10 +7,10 @@ use std::{
 
 use carrack_authority::{
     State, WatchKey,
+    access::intention::{Intention, Party, Source},
     id::KeyId,
-    intention::{Intention, Party, Source},
     issuance::{Holder, Issuance, IssuanceRecord, IssuerCounts},
-    root::{Ca, RootPhase},
+    roots::root::{Ca, RootPhase},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::StateRecord,
     x509::leaf_name::LeafName,

@@ -1,7 +1,9 @@
 //! Applies each entry of one datacenter in several ways that must give the same result: on a replica that was loaded
 //! from a snapshot, one proposal at a time, and without the rejected proposals.
 
-use carrack_authority::{Applied, Entry, Outcome, Proposal, Rejection, State, acme::AcmeRecord, state::StateRecord};
+use carrack_authority::{
+    Applied, Entry, Outcome, Proposal, Rejection, State, access::acme::AcmeRecord, state::StateRecord,
+};
 
 use super::{history::History, invariants::check_state};
 use crate::{

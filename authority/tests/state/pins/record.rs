@@ -13,7 +13,7 @@ use carrack_authority::{
     Command, Entry, Proposal, State,
     federation::{Datacenter, Table},
     id::{FeatureLevel, NodeId, Revision},
-    issuer::IssuerPhase,
+    issuance::issuer::IssuerPhase,
     state::StateRecord,
     time::Timestamp,
 };

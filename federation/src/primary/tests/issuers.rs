@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use carrack_authority::{
     federation::{AdmitDatacenter, DatacenterInfo, FederationToken, KnownServers},
     id::{KeyId, Serial},
-    root::{Ca, Root},
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    roots::{
+        root::{Ca, Root},
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
     x509::{CertificateFacts, authority::SignedCertificate},
 };
 

@@ -2,13 +2,15 @@
 
 use carrack_authority::{
     Entry, Outcome, Proposal,
-    ca_config::CaConfig,
+    cluster::member::{Addresses, AdmitServer, JoinToken},
     federation::{CaTable, Cursor, KnownServers},
     id::{Digest, FeatureLevel, KeyId, StoreId},
-    issuer::IssuerRequest,
+    issuance::issuer::IssuerRequest,
     key::KeyKind,
-    member::{Addresses, AdmitServer, JoinToken},
-    root::{Root, RootPhase},
+    roots::{
+        ca_config::CaConfig,
+        root::{Root, RootPhase},
+    },
 };
 use uuid::Uuid;
 

@@ -6,7 +6,7 @@
 use std::{fmt, str::FromStr};
 
 use carrack_authority::{
-    acl::token::agent_secret_digest,
+    access::acl::token::agent_secret_digest,
     id::Digest,
     spiffe::{Name, TrustDomain},
 };

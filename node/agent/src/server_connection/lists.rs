@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::crl::{CRLS_MAX, Crl};
+use carrack_authority::revocation::crl::{CRLS_MAX, Crl};
 use carrack_base::{log, telemetry::labels::DeltaOutcome};
 use carrack_proto::{
     agent::ListUpdate,

@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 
-use carrack_authority::{acl::token::secret_digest, id::Revision, spiffe::Name, time::Timestamp};
+use carrack_authority::{access::acl::token::secret_digest, id::Revision, spiffe::Name, time::Timestamp};
 use carrack_base::log;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{

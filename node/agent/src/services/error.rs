@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, io};
 
-use carrack_authority::{catalog::InvalidInstance, redacted::Redacted, spiffe::Name};
+use carrack_authority::{catalog::InvalidInstance, spiffe::Name, text::redacted::Redacted};
 
 use crate::catalog::{RegisterError, ReportError};
 

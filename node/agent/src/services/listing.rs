@@ -1,6 +1,6 @@
 //! Describes the agent's instances and checks, including those that are registered through its socket.
 
-use carrack_authority::{acl::Authorizer, catalog::Definition, spiffe::Name};
+use carrack_authority::{access::acl::Authorizer, catalog::Definition, spiffe::Name};
 use carrack_client::catalog::{HealthCheck, ServiceInstance};
 
 use super::{

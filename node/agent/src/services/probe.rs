@@ -12,8 +12,8 @@ use std::{
 
 use carrack_authority::{
     catalog::{CheckStatus, is_usable_address},
-    redacted::Redacted,
     spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_base::{
     config::HostPort,

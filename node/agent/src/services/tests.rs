@@ -4,7 +4,7 @@ mod golden;
 mod host;
 
 use carrack_authority::{
-    acl::{AccessorId, Authorizer},
+    access::acl::{AccessorId, Authorizer},
     catalog::CheckStatus::{self, Critical, Passing},
     id::Revision,
     spiffe::Name,

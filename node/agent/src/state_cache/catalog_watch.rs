@@ -8,7 +8,7 @@ mod topics;
 use std::sync::Arc;
 
 use carrack_authority::{
-    acl::token::secret_digest,
+    access::acl::token::secret_digest,
     catalog::{Endpoint, QueryTarget, may_discover, next_endpoints},
     levels::CATALOG,
     spiffe::Name,

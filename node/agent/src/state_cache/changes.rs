@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{acl::token::secret_digest, spiffe::Name};
+use carrack_authority::{access::acl::token::secret_digest, spiffe::Name};
 use carrack_proto::convert::agent::TokenPermissions;
 use tokio::sync::watch;
 use uuid::Uuid;

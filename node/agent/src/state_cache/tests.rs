@@ -1,6 +1,6 @@
 //! Tests of the agent's state cache: shared subscriptions, invalidation, eviction and staleness after a suspend.
 
-use carrack_authority::acl::resolve::Authorizer;
+use carrack_authority::access::acl::resolve::Authorizer;
 
 use super::*;
 
@@ -218,7 +218,9 @@ pub(crate) fn bundle_update() -> BundleUpdate {
         server_roots: Vec::new(),
         servers: Vec::new(),
         leaving: Default::default(),
-        default_policy: carrack_authority::intention::DefaultPolicy::Acl(carrack_authority::intention::Action::Deny),
+        default_policy: carrack_authority::access::intention::DefaultPolicy::Acl(
+            carrack_authority::access::intention::Action::Deny,
+        ),
         revoked_issuers: carrack_authority::revocation::RevokedIssuers::default(),
         issuers: Vec::new(),
         deleted_namespaces: Default::default(),

@@ -6,10 +6,10 @@ use std::{
 };
 
 use carrack_authority::{
-    crl::{Crl, TrustedSigners},
+    access::intention::{Intention, IntentionsBySource},
     id::Revision,
-    intention::{Intention, IntentionsBySource},
-    root::RootPhase,
+    revocation::crl::{Crl, TrustedSigners},
+    roots::root::RootPhase,
 };
 use carrack_base::log;
 use carrack_proto::convert::agent::{BundleUpdate, RevokedLeaves, TokenPermissions};

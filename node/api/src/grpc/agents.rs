@@ -16,9 +16,12 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use axum::http::StatusCode;
 use carrack_authority::{
     Command, Outcome, Rejection,
-    acl::token::agent_secret_digest,
-    agent::Agent,
+    access::{
+        acl::token::agent_secret_digest,
+        traffic::{DECIDER_BYTES_MAX, FLOWS_PER_REPORT_MAX},
+    },
     audit::Actor,
+    cluster::agent::Agent,
     id::FeatureLevel,
     issuance::{HolderId, RELEASE_BATCH_MAX},
     levels::{
@@ -26,7 +29,6 @@ use carrack_authority::{
         readers::{Reader, level_from_wire},
     },
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
-    traffic::{DECIDER_BYTES_MAX, FLOWS_PER_REPORT_MAX},
     x509::csr::{CsrLimits, VerifiedCsr},
 };
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
@@ -139,7 +141,7 @@ impl AgentsService {
             }
             Ok(other) => Err(Status::internal(format!(
                 "unexpected result of admitting an agent: {}",
-                carrack_authority::error_text::variant_words(&other)
+                carrack_authority::text::error_text::variant_words(&other)
             ))),
             Err(rejection) => Err(rejection_status(&rejection)),
         }

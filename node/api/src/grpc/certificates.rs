@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM};
 use carrack_authority::{
-    acl::{Token, token::secret_digest},
-    agent::Agent,
+    access::acl::{Token, token::secret_digest},
+    cluster::agent::Agent,
     issuance::HolderId,
-    stable_text::{PERMISSION_DENIED, RATE_LIMITED},
+    text::stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
 use carrack_base::tls::peer::PeerIdentity;
 use carrack_client::error_reason::ERROR_REASON;

@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
-    acl::token::join_secret_digest,
+    access::acl::token::join_secret_digest,
     audit::Actor,
+    cluster::member::{Addresses, AdmitServer},
     id::{FeatureLevel, NodeId, StoreId},
-    member::{Addresses, AdmitServer},
     spiffe::Name,
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
@@ -88,7 +88,7 @@ impl ClusterService {
             Ok(Outcome::Admitted { node }) => Ok(node),
             Ok(other) => Err(Status::internal(format!(
                 "unexpected result of a join: {}",
-                carrack_authority::error_text::variant_words(&other)
+                carrack_authority::text::error_text::variant_words(&other)
             ))),
             Err(rejection) => Err(rejection_status(&rejection)),
         }
@@ -209,7 +209,7 @@ pub(super) fn verify_join_request(request: &JoinRequest) -> Result<AdmitServer, 
 fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
     let cluster = state.cluster().identity()?;
     let certificate = &state.cluster().member(node)?.certificate.as_ref()?.certificate;
-    let peer = |member: &Arc<carrack_authority::member::Member>| Peer {
+    let peer = |member: &Arc<carrack_authority::cluster::member::Member>| Peer {
         node_id: member.node.0,
         node_name: member.name.to_string(),
         raft_address: member.addresses.raft.clone(),

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, Rejection, State,
-    acl::token::federation_secret_digest,
+    access::acl::token::federation_secret_digest,
     audit::Actor,
     federation::{AdmitDatacenter, DatacenterInfo},
     levels::{CRLS, LEAF_LIFETIMES, TAKEOVER},
-    redacted::Redacted,
+    recovery::takeover::LostServers,
     spiffe::Name,
-    takeover::LostServers,
+    text::redacted::Redacted,
 };
 use carrack_base::log;
 use carrack_proto::{

@@ -4,7 +4,11 @@
 use std::{path::PathBuf, sync::Arc};
 
 use carrack_authority::{
-    Command, audit::Actor, formation::EmptyServer, levels::JOIN_SECRETS, member::AdmitServer, spiffe::Name,
+    Command,
+    audit::Actor,
+    cluster::{formation::EmptyServer, member::AdmitServer},
+    levels::JOIN_SECRETS,
+    spiffe::Name,
 };
 use carrack_base::log;
 use carrack_ports::error_chain::describe;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_stream::stream;
 use axum::Router;
-use carrack_authority::stable_text::RATE_LIMITED;
+use carrack_authority::text::stable_text::RATE_LIMITED;
 use carrack_proto::{
     agent::{CallRequest, CallResponse, calls_server},
     convert::agent::{call_from_wire, call_response_to_wire},

@@ -31,9 +31,8 @@ use carrack_agent::{
 };
 use carrack_authority::{
     catalog::CheckStatus::{Critical, Passing, Warning},
-    redacted::Redacted,
     spiffe::Name,
-    stable_text::without_denied_prefix,
+    text::{redacted::Redacted, stable_text::without_denied_prefix},
 };
 use carrack_base::{
     config::duration,

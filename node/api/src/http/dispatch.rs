@@ -14,7 +14,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
-use carrack_authority::{Rejection, State, id::RequestId, member::Member, redacted::Redacted, spiffe::Name};
+use carrack_authority::{
+    Rejection, State, cluster::member::Member, id::RequestId, spiffe::Name, text::redacted::Redacted,
+};
 use carrack_base::{log, tls::peer::ConnectionSlot};
 use carrack_client::endpoints::LOG_OUT;
 use carrack_server::{

@@ -8,7 +8,7 @@ use carrack_authority::{
     State,
     key::Der,
     spiffe::{DEFAULT_NAMESPACE, Identity, Name},
-    stable_text::without_denied_prefix,
+    text::stable_text::without_denied_prefix,
     x509::pem,
 };
 use carrack_client::{ca::AgentLeaf, error_reason::ErrorReason, node::AgentSelf};

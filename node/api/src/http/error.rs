@@ -12,10 +12,12 @@ use axum::{
 use carrack_agent::issue_error;
 use carrack_authority::{
     outcome::Rejection,
-    redacted::Redacted,
-    stable_text::{
-        ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BOOTSTRAP_NOT_LOCAL, HALTED, INTENTION_NOT_FOUND, NO_LEADER,
-        NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
+    text::{
+        redacted::Redacted,
+        stable_text::{
+            ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BOOTSTRAP_NOT_LOCAL, HALTED, INTENTION_NOT_FOUND, NO_LEADER,
+            NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
+        },
     },
 };
 use carrack_base::json_body::BodyError;

@@ -8,7 +8,7 @@ pub(crate) mod vault;
 use std::{sync::Arc, time::Duration};
 
 use axum::body::Bytes;
-use carrack_authority::{WatchKey, acl::Token};
+use carrack_authority::{WatchKey, access::acl::Token};
 use carrack_client::{
     acl::{LoginRequest, TokenEntry, UncheckedLogin, UncheckedLogins},
     cluster::{EmptyRequest, JoinToken},

@@ -2,13 +2,13 @@
 
 use carrack_authority::{
     Command, Rejection, State, WatchKey,
-    acl::{
+    access::acl::{
         Role, RoleId,
         annotations::{AclObject, WrittenForm},
         namespace::Deletion,
     },
-    redacted::Redacted,
     spiffe::{DEFAULT_NAMESPACE, Name},
+    text::redacted::Redacted,
 };
 use carrack_base::log;
 use carrack_client::acl::{NamespaceContents, NamespaceEntry, NamespaceRequest};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_agent::leaf_cache::LeafCache;
-use carrack_authority::{WatchKey, root::Ca};
+use carrack_authority::{WatchKey, roots::root::Ca};
 use carrack_raft::WATCHERS_MAX;
 use carrack_server::{
     context::ServerContext,

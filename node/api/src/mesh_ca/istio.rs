@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     State,
-    root::RootPhase,
+    roots::root::RootPhase,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };

@@ -14,7 +14,7 @@ use carrack_agent::{
     server_connection::ServerLink,
     state_cache::{CacheLookupError, StateCache},
 };
-use carrack_authority::agent::SIDECAR_META_KEY;
+use carrack_authority::cluster::agent::SIDECAR_META_KEY;
 use carrack_base::{
     cgroup::{AllowedCgroup, Inspection, Workload},
     grpc_client::{call_with_timeout, failure_reason},

@@ -9,7 +9,7 @@ mod subscription;
 use std::{sync::Arc, time::Duration};
 
 use async_stream::{stream, try_stream};
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use carrack_base::{local_sockets::Caller, log, log_limiter::LogLimiter};
 use carrack_proto::{
     envoy_endpoints::endpoint_discovery_service_server::EndpointDiscoveryService,

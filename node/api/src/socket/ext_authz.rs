@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
-    intention::{
+    access::intention::{
         AuthorizationResult, ClientId, DecisionBasis, Request as L7Request,
         claims::{Claim, VerifiedClaims},
     },

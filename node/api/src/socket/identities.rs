@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_agent::{issue_error::IssueError, leaf_source::CachedLeaf, state_cache::CachedBundle};
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     key::{Der, PublicKey},
     spiffe::{Name, TrustDomain},
 };

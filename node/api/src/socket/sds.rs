@@ -10,7 +10,7 @@ mod resources;
 use std::{future::pending, sync::Arc, time::Duration};
 
 use async_stream::try_stream;
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use carrack_base::{
     crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions},
     local_sockets::Caller,

@@ -4,8 +4,8 @@ use std::{fmt::Display, time::Duration};
 
 use carrack_authority::{
     State,
-    crl::sync::{CrlItem, INVENTORY_KEYS},
     levels::CRLS,
+    revocation::crl::sync::{CrlItem, INVENTORY_KEYS},
     x509::ServerId,
 };
 use carrack_federation::ports::Log;

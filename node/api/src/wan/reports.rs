@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
+    recovery::takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
 };
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
 use carrack_federation::Log;

@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 
 use super::{Address, HOST_BYTES_MAX, has_only_name_characters, inside_brackets, without_brackets};
 

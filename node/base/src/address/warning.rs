@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use reqwest::Url;
 
 use super::{Address, HOST_BYTES_MAX, has_only_name_characters, inside_brackets};

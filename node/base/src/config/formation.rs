@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use carrack_authority::member::MEMBERS_MAX;
+use carrack_authority::cluster::member::MEMBERS_MAX;
 
 use super::{Config, read::Reader};
 

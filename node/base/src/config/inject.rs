@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, convert::Infallible, path::PathBuf};
 
-use carrack_authority::{redacted::Redacted, spiffe::Name};
+use carrack_authority::{spiffe::Name, text::redacted::Redacted};
 
 use super::{key::SEPARATOR, read::Reader};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, fs, os::unix::fs::MetadataExt, path::Path, str::FromStr};
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 
 use super::{Config, key::SEPARATOR, paths::resolve, read::Reader};
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 
 use super::{
     key::{Key, LOG_VARIABLE, SEPARATOR, Schema, VARIABLE_PREFIX, is_known_variable},

@@ -2,7 +2,7 @@
 
 use std::{fmt, io, path::PathBuf};
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 
 use crate::terminal_text::single_line;
 

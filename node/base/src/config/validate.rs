@@ -4,14 +4,16 @@
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use carrack_authority::{
-    ca_config::{BadCaConfig, CSR_LIMIT_MAX, CaConfig, INTERMEDIATE_TTL_MIN, LEAF_TTL_MIN, ROOT_TTL_MAX},
-    intention::Action,
+    access::intention::Action,
+    issuance::trust::can_sign_jwts,
     key::KeyKind,
-    partners::REFRESH_HINT_MAX,
-    redacted::Redacted,
-    root::{RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX},
+    roots::{
+        ca_config::{BadCaConfig, CSR_LIMIT_MAX, CaConfig, INTERMEDIATE_TTL_MIN, LEAF_TTL_MIN, ROOT_TTL_MAX},
+        partners::REFRESH_HINT_MAX,
+        root::{RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX},
+    },
     spiffe::{Name, TrustDomain},
-    trust::can_sign_jwts,
+    text::redacted::Redacted,
     x509::dns_name::DnsName,
 };
 

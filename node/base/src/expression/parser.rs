@@ -1,6 +1,6 @@
 //! Recursive-descent parser for filter and selector expressions.
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use regex::Regex;
 
 use super::{

@@ -1,6 +1,6 @@
 //! Compiles the regular expressions of the `matches` operator, with Go's semantics and a bounded compilation cost.
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use regex::{Regex, RegexBuilder};
 
 use super::escapes::EscapeError;

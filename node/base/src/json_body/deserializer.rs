@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use serde::{
     de::{
         self, DeserializeSeed, Deserializer, Expected, IntoDeserializer, MapAccess, Unexpected, Visitor,

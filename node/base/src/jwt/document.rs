@@ -8,8 +8,8 @@ use std::{io, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
+    issuance::trust::BUNDLE_BYTES_MAX,
     key::{Der, PublicKey},
-    trust::BUNDLE_BYTES_MAX,
     x509::{
         CertificateError, CertificateFacts,
         chain::FEDERATED_ANCHORS_MAX,

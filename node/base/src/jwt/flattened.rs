@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use aws_lc_rs::hmac;
 use base64::Engine;
-use carrack_authority::{acme::AccountKey, key::PublicKey};
+use carrack_authority::{access::acme::AccountKey, key::PublicKey};
 use serde_json::{Map, Value, json};
 
 use super::{

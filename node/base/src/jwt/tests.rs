@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
+    issuance::trust::can_sign_jwts,
     key::{KeyKind, Signer},
     spiffe::SpiffeId,
     time::Timestamp,
-    trust::can_sign_jwts,
 };
 use serde_json::{Value, json};
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use age::secrecy::ExposeSecret;
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use low_order::has_low_order;
 use zeroize::Zeroizing;
 

@@ -1,7 +1,7 @@
 //! Encrypts and decrypts ACL token secrets with a datacenter's data key.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use carrack_authority::acl::{AccessorId, secrets::EncryptedSecret};
+use carrack_authority::access::acl::{AccessorId, secrets::EncryptedSecret};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 

@@ -10,7 +10,7 @@ use std::{
     str::FromStr,
 };
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use zeroize::Zeroizing;
 
 use crate::input_file::read_text_blocking;

@@ -7,9 +7,11 @@ use std::{
 };
 
 use carrack_authority::{
-    intention::AuthorizationResult,
+    access::{
+        intention::AuthorizationResult,
+        traffic::{DECIDER_BYTES_MAX, FLOWS_MAX, TrafficObservation},
+    },
     spiffe::{Name, SpiffeId},
-    traffic::{DECIDER_BYTES_MAX, FLOWS_MAX, TrafficObservation},
 };
 use tokio::sync::Notify;
 

@@ -4,9 +4,9 @@
 use std::{error::Error as StdError, io, sync::Arc, time::Duration};
 
 use carrack_authority::{
-    error_text::path_error,
     key::Der,
     spiffe::SpiffeUri,
+    text::error_text::path_error,
     x509::{
         chain::{ChainError, Usage},
         svid::{SvidError, verify_svid},

@@ -128,6 +128,8 @@ pub(super) fn anchor(root: &Der) -> Result<TrustAnchor<'static>, BadRoot> {
     let root_certificate = certificate(root);
     match webpki::anchor_from_trusted_cert(&root_certificate) {
         Ok(anchor) => Ok(anchor.to_owned()),
-        Err(error) => Err(BadRoot { digest: root.digest(), reason: carrack_authority::error_text::path_error(&error) }),
+        Err(error) => {
+            Err(BadRoot { digest: root.digest(), reason: carrack_authority::text::error_text::path_error(&error) })
+        }
     }
 }

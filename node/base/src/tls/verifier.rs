@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use carrack_authority::{
-    error_text::path_error,
     id::NodeId,
+    text::error_text::path_error,
     time::Timestamp,
     x509::{CertificateFacts, ServerId, server::cluster_trust_domain},
 };

@@ -13,7 +13,7 @@ use carrack_authority::{
     federation::{DATACENTERS_MAX, KnownServers},
     id::NodeId,
     key::Der,
-    root::ROOTS_MAX,
+    roots::root::ROOTS_MAX,
     spiffe::Name,
     x509::{CertificateFacts, ServerId},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{plan::waits, stable_text::FORCE_ACTIVATE};
+use carrack_authority::{plan::waits, text::stable_text::FORCE_ACTIVATE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

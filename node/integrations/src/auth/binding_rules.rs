@@ -3,14 +3,16 @@
 
 use carrack_authority::{
     State,
-    acl::{
-        NodeIdentity, PolicyId, RoleId, ServiceIdentity,
-        namespace::{join, split},
-        policy::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY},
+    access::{
+        acl::{
+            NodeIdentity, PolicyId, RoleId, ServiceIdentity,
+            namespace::{join, split},
+            policy::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY},
+        },
+        login::{BindKind, BindingRule},
     },
-    login::{BindKind, BindingRule},
-    redacted::Redacted,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError},
+    text::redacted::Redacted,
 };
 use carrack_base::expression::ParseExpressionError;
 use serde_json::Value;

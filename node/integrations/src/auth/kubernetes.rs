@@ -21,8 +21,8 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-pub use carrack_authority::login::KUBERNETES;
-use carrack_authority::{redacted::Redacted, spiffe::Name};
+pub use carrack_authority::access::login::KUBERNETES;
+use carrack_authority::{spiffe::Name, text::redacted::Redacted};
 use carrack_base::{
     keys::{
         sealed_text::SealedText,

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_authority::{State, WatchKey, id::Revision, levels::SELECTOR_ESCAPES, login::AuthMethod};
+use carrack_authority::{State, WatchKey, access::login::AuthMethod, id::Revision, levels::SELECTOR_ESCAPES};
 use carrack_base::expression::{Expression, ParseExpressionError};
 use serde_json::Value;
 

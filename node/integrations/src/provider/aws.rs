@@ -72,7 +72,7 @@ struct UnsupportedAwsProvider(String);
 #[cfg(not(feature = "aws-pca"))]
 mod not_built {
     use carrack_authority::{
-        root::{CrossCert, NewRoot, Root},
+        roots::root::{CrossCert, NewRoot, Root},
         x509::SignedCertificate,
     };
     use futures::future::{BoxFuture, FutureExt, ready};

@@ -7,13 +7,15 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use aws_lc_rs::hmac;
-pub use carrack_authority::root::BUILTIN;
+pub use carrack_authority::roots::root::BUILTIN;
 use carrack_authority::{
-    external_ca::RequestedRoot,
+    cluster::member::{Addresses, Member},
     id::{Revision, Serial},
     key::{Der, KeyKind, Signer},
-    member::{Addresses, Member},
-    root::{CrossCert, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey, recovery_recipients},
+    roots::{
+        external_ca::RequestedRoot,
+        root::{CrossCert, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey, recovery_recipients},
+    },
     spiffe::{Name, TrustDomain},
     state::Cluster,
     time::Timestamp,

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_authority::{external_ca::ExternalProvider, id::Revision, time::Timestamp};
+use carrack_authority::{id::Revision, roots::external_ca::ExternalProvider, time::Timestamp};
 use carrack_base::keys::secret::KeyFactory;
 use carrack_ports::{Entropy, Workers};
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,10 @@ use carrack_authority::{
     State,
     id::KeyId,
     levels::BANNED_ROOT_KEYS,
-    root::NewRoot,
-    rotation::{RotationCause, RotationEnd},
+    roots::{
+        root::NewRoot,
+        rotation::{RotationCause, RotationEnd},
+    },
     x509::CertificateFacts,
 };
 

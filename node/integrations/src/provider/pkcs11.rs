@@ -4,10 +4,12 @@
 use std::{io, sync::Arc};
 
 use carrack_authority::{
-    external_ca::RequestedRoot,
     id::Revision,
     key::{Der, PublicKey, Signer},
-    root::{CrossCert, NewRoot, Root},
+    roots::{
+        external_ca::RequestedRoot,
+        root::{CrossCert, NewRoot, Root},
+    },
     spiffe::TrustDomain,
     x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file, crl::CrlContents},
 };

@@ -9,12 +9,13 @@ use std::{
 
 use carrack_authority::{
     State,
-    external_ca::RequestedRoot,
     key::Der,
-    root::{CrossCert, NewRoot, Root},
+    roots::{
+        external_ca::RequestedRoot,
+        root::{CrossCert, NewRoot, Root},
+    },
     spiffe::TrustDomain,
-    x509::authority::SignedCertificate,
-    x509::crl::CrlContents,
+    x509::{authority::SignedCertificate, crl::CrlContents},
 };
 use carrack_base::telemetry::expiry::WatchedCertificate;
 use futures::future::{BoxFuture, FutureExt};

@@ -7,7 +7,7 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use carrack_authority::{
     id::{KeyId, Serial},
     key::{Der, PublicKey, Signer},
-    root::{CrossCert, Root},
+    roots::root::{CrossCert, Root},
     spiffe::TrustDomain,
     x509::{
         authority::{CertificateAuthority, SignedCertificate},

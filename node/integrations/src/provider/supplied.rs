@@ -4,8 +4,8 @@
 use std::{fmt, time::Duration};
 
 use carrack_authority::{
-    redacted::Redacted,
-    root::NewRoot,
+    roots::root::NewRoot,
+    text::redacted::Redacted,
     time::format_go_duration,
     x509::supplied::{SuppliedError, check_distinct_from_bundle},
 };

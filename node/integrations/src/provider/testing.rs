@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     id::{NodeId, Revision, Serial},
+    issuance::leaf::{LeafIssuer, LeafProfile, NamesInUse},
     key::{Der, KeyKind},
-    leaf::{LeafIssuer, LeafProfile, NamesInUse},
-    root::{NewRoot, Root, RootPhase},
+    roots::root::{NewRoot, Root, RootPhase},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     time::Timestamp,
     x509::{

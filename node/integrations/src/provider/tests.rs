@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     key::{Der, KeyKind},
-    root::{CrossCert, Root},
+    roots::root::{CrossCert, Root},
 };
 
 use super::{

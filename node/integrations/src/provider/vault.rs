@@ -22,8 +22,10 @@ use std::{
 use carrack_authority::{
     id::{KeyId, Serial},
     key::Der,
-    root::{CrossCert, NewRoot, Root},
-    rotation::CLOCK_SKEW,
+    roots::{
+        root::{CrossCert, NewRoot, Root},
+        rotation::CLOCK_SKEW,
+    },
     x509::{
         CertificateFacts,
         authority::SignedCertificate,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io, path::Path, str::FromStr, sync::Arc};
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use carrack_base::{address::Address, config::networks::Networks, input_file::read_text, tls::server_name::SniName};
 
 use super::route_file::{self, CATALOG_KEY, RouteValue};

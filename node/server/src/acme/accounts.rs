@@ -2,8 +2,12 @@
 
 use carrack_authority::{
     State,
-    acl::AccessorId,
-    acme::{AccountKey, AcmeAccount, AcmeCommand, AcmeExtension, BINDING_BYTES_MAX, CONTACT_BYTES_MAX, CONTACTS_MAX},
+    access::{
+        acl::AccessorId,
+        acme::{
+            AccountKey, AcmeAccount, AcmeCommand, AcmeExtension, BINDING_BYTES_MAX, CONTACT_BYTES_MAX, CONTACTS_MAX,
+        },
+    },
     levels::ACME_EXTENSIONS,
     time::Timestamp,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::Engine;
 use carrack_authority::{
     State,
-    acme::{AcmeCommand, KEY_COMPROMISE},
+    access::acme::{AcmeCommand, KEY_COMPROMISE},
     audit::Actor,
     id::{KeyId, Serial},
     issuance::Issuance,

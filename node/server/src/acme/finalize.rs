@@ -5,9 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use base64::Engine;
 use carrack_authority::{
     Command, State,
-    acme::AcmeOrder,
-    issuance::HolderId,
-    issuer::IssuerPhase,
+    access::acme::AcmeOrder,
+    issuance::{HolderId, issuer::IssuerPhase},
     key::KeyKind,
     x509::{CertificateFacts, VerifiedCsr, csr::verify_stub, leaf_name::LeafName},
 };

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     State,
-    acme::{AcmeCredential, is_dry_run_slot},
+    access::acme::{AcmeCredential, is_dry_run_slot},
     issuance::{Grant, IssuanceRecord},
     time::Timestamp,
 };

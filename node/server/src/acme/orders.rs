@@ -5,10 +5,12 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use carrack_authority::{
     State,
-    acme::{AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, OrderExtension, REPLACES_BYTES_MAX},
-    issuance::Grant,
+    access::acme::{AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, OrderExtension, REPLACES_BYTES_MAX},
+    issuance::{
+        Grant,
+        service_names::{NAMES_MAX, NameOwnershipError},
+    },
     levels::ACME_EXTENSIONS,
-    service_names::{NAMES_MAX, NameOwnershipError},
     spiffe::{Identity, SpiffeId},
     time::{Timestamp, format_go_duration},
     x509::leaf_name::LeafName,

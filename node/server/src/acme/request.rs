@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    acme::{AccountKey, AcmeAccount, AcmeCommand, AcmeCredential},
+    access::acme::{AccountKey, AcmeAccount, AcmeCommand, AcmeCredential},
 };
 use carrack_base::jwt::{flattened::FlattenedJws, printable};
 use carrack_raft::AppliedState;

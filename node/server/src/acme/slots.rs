@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
-    acme::{AcmeOrder, is_dry_run_slot},
+    access::acme::{AcmeOrder, is_dry_run_slot},
     id::Serial,
     issuance::Holder,
     key::KeyKind,

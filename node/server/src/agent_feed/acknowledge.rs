@@ -6,9 +6,8 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{Digest, Revision},
     levels::AGENT_BUNDLE_QUERIES,
-    party::PartyId,
     plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge, awaits_every_agent},
-    root::Ca,
+    roots::{party::PartyId, root::Ca},
     spiffe::Name,
 };
 use carrack_base::log;

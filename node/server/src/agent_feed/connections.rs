@@ -15,7 +15,7 @@ use bytes::Bytes;
 use carrack_authority::{
     id::{Digest, KeyId, Revision},
     parameters::Parameters,
-    root::ROOTS_MAX,
+    roots::root::ROOTS_MAX,
     spiffe::Name,
 };
 use carrack_base::log;

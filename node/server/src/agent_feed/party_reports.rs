@@ -14,10 +14,10 @@ use std::{
 
 use carrack_authority::{
     Command, State,
-    agent::AGENTS_MAX,
+    cluster::agent::AGENTS_MAX,
     id::{NodeId, Revision},
     levels::LOADED_TRUST,
-    party::{
+    roots::party::{
         LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_MAX, PartyCommand, PartyConnection, PartyDisconnection, PartyId,
         PartyReport, REPORT_INTERVAL, REPORT_TIMEOUT,
     },

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use carrack_authority::agent::ProvenPod;
+use carrack_authority::cluster::agent::ProvenPod;
 
 use crate::monitoring::reports::lock;
 

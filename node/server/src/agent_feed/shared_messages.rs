@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     State, WatchKey,
-    crl::CrlRecord,
+    cluster::member::Member,
     id::{KeyId, Revision},
-    member::Member,
     plan::reissue::early_renewal_windows,
-    root::{Ca, Root},
+    revocation::crl::CrlRecord,
+    roots::root::{Ca, Root},
     spiffe::Name,
 };
 use carrack_base::log;

@@ -13,11 +13,11 @@ use std::{
 
 use carrack_authority::{
     State, WatchKey,
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::{Digest, FeatureLevel, Revision},
     levels::readers::is_readable,
     spiffe::Name,
-    stable_text::PERMISSION_DENIED,
+    text::stable_text::PERMISSION_DENIED,
 };
 use carrack_proto::{
     agent::{Heartbeat, Nothing, follow_response::Update},

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
+    access::traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation},
     levels::FLOWS,
     time::Timestamp,
-    traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation},
 };
 use carrack_base::log;
 use tokio::{

@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
-    acme::AcmeRecord,
-    crl::CrlStateRecord,
+    access::acme::AcmeRecord,
     id::{Digest, KeyId},
-    mesh::LinkerdAnchors,
-    root::{Ca, SealedKey},
+    recovery::takeover::LostServers,
+    revocation::{crl::CrlStateRecord, tombstone::Withdrawn},
+    roots::{
+        mesh::LinkerdAnchors,
+        root::{Ca, SealedKey},
+    },
     state::StateRecord,
-    takeover::LostServers,
     time::format_go_duration,
-    tombstone::Withdrawn,
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};

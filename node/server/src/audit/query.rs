@@ -2,7 +2,7 @@
 
 use std::{fmt, num::NonZeroU32, str::FromStr, time::Duration};
 
-use carrack_authority::{member::Member, time::Timestamp};
+use carrack_authority::{cluster::member::Member, time::Timestamp};
 use carrack_base::grpc_client::failure_reason;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{ReadAuditLogRequest, ReadAuditLogResponse, cluster_client::ClusterClient};

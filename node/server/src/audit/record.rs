@@ -4,7 +4,7 @@
 use std::{fmt, str::FromStr};
 
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     audit::{Actor, LoginIdentity, Origin},
     id::Digest,
     time::Timestamp,

@@ -4,10 +4,10 @@ use std::{net::IpAddr, sync::Mutex};
 
 use carrack_authority::{
     Command, Outcome, State,
-    acl::{AccessorId, PolicyId, RoleId, Token, token::secret_digest},
+    access::acl::{AccessorId, PolicyId, RoleId, Token, token::secret_digest},
     audit::{Actor, LoginIdentity, Origin, TokenActor},
     id::{Digest, RequestId},
-    redacted::Redacted,
+    text::redacted::Redacted,
     time::Timestamp,
 };
 use carrack_ports::Entropy;

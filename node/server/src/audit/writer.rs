@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use carrack_authority::{State, audit::Actor, levels::AUDIT_ACTORS, takeover::LostServers, time::Timestamp};
+use carrack_authority::{State, audit::Actor, levels::AUDIT_ACTORS, recovery::takeover::LostServers, time::Timestamp};
 use carrack_base::{data_directory::NodeIdentity, log};
 use carrack_raft::ports::CommittedChange;
 use serde::de::DeserializeOwned;

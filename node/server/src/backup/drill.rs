@@ -2,9 +2,9 @@
 
 use carrack_authority::{
     State,
+    issuance::leaf::{LeafIssuer, LeafProfile},
     key::{Der, KeyKind},
-    leaf::{LeafIssuer, LeafProfile},
-    root::{BUILTIN, Root},
+    roots::root::{BUILTIN, Root},
     spiffe::Identity,
     x509::{
         CertificateFacts, CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain,

@@ -2,11 +2,11 @@
 
 use carrack_authority::{
     Command, Entry, Proposal, State,
+    cluster::member::Addresses,
     id::{FeatureLevel, NodeId},
-    member::Addresses,
     plan::seal::{SealedRecord, sealed_records},
-    root::NewRoot,
-    takeover::{GenerationCertificate, Recovery},
+    recovery::takeover::{GenerationCertificate, Recovery},
+    roots::root::NewRoot,
     time::Timestamp,
     x509::CertificateAuthority,
 };

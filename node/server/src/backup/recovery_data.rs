@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
-    acl::PolicyId,
+    access::acl::PolicyId,
     federation::{Cursor, Table},
     id::{Digest, KeyId},
     key::Der,
     plan::seal::sealed_records,
-    root::{Ca, RootPhase},
+    roots::root::{Ca, RootPhase},
     spiffe::Name,
     time::Timestamp,
 };

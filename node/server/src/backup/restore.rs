@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, State,
-    login::AuthMethod,
+    access::login::AuthMethod,
     plan::restore::{self, RestorePlan},
-    restore::{RestoreChange, RestoreChunk},
+    recovery::restore::{RestoreChange, RestoreChunk},
 };
 use carrack_base::keys::server_keys::{ServerKeys, ServerKeysError};
 use carrack_ports::error_chain::format_chain;

@@ -10,7 +10,7 @@ use std::{
 use carrack_authority::{
     State, WatchKey,
     plan::{seal::can_unseal_everything, server_ca::lacks_succession_key},
-    root::Ca,
+    roots::root::Ca,
     time::Timestamp,
 };
 use carrack_base::{config::BackupSettings, log};

@@ -4,7 +4,7 @@
 use carrack_authority::{
     State,
     plan::seal::{SealedRecord, sealed_records},
-    root::SealedKey,
+    roots::root::SealedKey,
     x509::CertificateFacts,
 };
 use carrack_base::keys::{

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
-use carrack_authority::{agent::Agent, id::Digest};
+use carrack_authority::{cluster::agent::Agent, id::Digest};
 use carrack_base::log;
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{State, clock::AHEAD_MIN, issuance::BACKDATING, levels::CLOCKS, time::Timestamp};
+use carrack_authority::{State, cluster::clock::AHEAD_MIN, issuance::BACKDATING, levels::CLOCKS, time::Timestamp};
 use carrack_base::config::duration;
 use carrack_raft::Status;
 

@@ -11,8 +11,8 @@ use std::{
 
 use carrack_authority::{
     Command, State,
+    cluster::member::Addresses,
     id::{Digest, NodeId},
-    member::Addresses,
     spiffe::Name,
     time::{Timestamp, format_short_duration},
     x509::ServerId,
@@ -238,7 +238,7 @@ impl PeerDiscovery {
     }
 
     /// Returns a server with its most recently learned addresses.
-    fn peer(&self, member: &Arc<carrack_authority::member::Member>) -> Peer {
+    fn peer(&self, member: &Arc<carrack_authority::cluster::member::Member>) -> Peer {
         let Addresses { raft, grpc, .. } =
             if member.node == self.own.node { &self.addresses } else { &member.addresses };
         let recorded = PeerAddresses { raft: raft.clone(), grpc: grpc.clone() };

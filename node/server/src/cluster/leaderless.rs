@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{State, WatchKey, member::Member};
+use carrack_authority::{State, WatchKey, cluster::member::Member};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;

@@ -8,12 +8,12 @@ use std::{
 
 use carrack_authority::{
     Command, State, WatchKey,
+    cluster::member::{Addresses, ServerCertificateRequest},
     id::{Digest, FeatureLevel, NodeId, Revision},
     key::{Der, KeyKind},
     levels::SERVER_NAMES,
-    member::{Addresses, ServerCertificateRequest},
     plan::renew::{OwnRecordStep, RECHECK_INTERVAL, keeps_key, own_record},
-    root::Ca,
+    roots::root::Ca,
     x509::{CertificateFacts, HostNames, RequestedName, build_csr},
 };
 use carrack_base::{

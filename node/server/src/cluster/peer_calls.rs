@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::member::Member;
+use carrack_authority::cluster::member::Member;
 use carrack_base::grpc_client::failure_reason;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{

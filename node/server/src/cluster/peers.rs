@@ -11,8 +11,8 @@ use std::{
 use arc_swap::ArcSwap;
 use carrack_authority::{
     State,
+    cluster::member::MEMBERS_MAX,
     id::{NodeId, StoreId},
-    member::MEMBERS_MAX,
     state::ClusterState,
     time::Timestamp,
 };

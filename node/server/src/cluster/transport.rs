@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_authority::{State, id::Digest, key::Der, member::Member, x509::pem};
+use carrack_authority::{State, cluster::member::Member, id::Digest, key::Der, x509::pem};
 use carrack_base::{
     data_directory::{DataDirectory, NodeIdentity},
     keys::server_keys::ServerCredential,

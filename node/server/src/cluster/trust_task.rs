@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{WatchKey, plan::renew::RECHECK_INTERVAL, root::Ca};
+use carrack_authority::{WatchKey, plan::renew::RECHECK_INTERVAL, roots::root::Ca};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 

@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    crl::{CrlCommand, DatacenterCrlReport},
     id::{KeyId, Revision},
     plan::{
         crl::own_report,
         renew::RECHECK_INTERVAL,
         waits::{Release, Waits, time_to_next_deadline},
     },
-    root::Ca,
+    revocation::crl::{CrlCommand, DatacenterCrlReport},
+    roots::root::Ca,
 };
 use carrack_base::log;
 use carrack_raft::AppliedState;

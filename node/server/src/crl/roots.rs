@@ -8,14 +8,14 @@ use std::{
 
 use carrack_authority::{
     Command, State, WatchKey,
-    crl::{CrlCommand, CrlRecord},
     id::KeyId,
     plan::{
         renew::RECHECK_INTERVAL,
         root_crl::{may_publish, next_root_crl},
         sign_crl::is_postdated,
     },
-    root::{Ca, Root},
+    revocation::crl::{CrlCommand, CrlRecord},
+    roots::root::{Ca, Root},
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};

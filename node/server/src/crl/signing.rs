@@ -4,12 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    crl::{CrlCommand, CrlRecord},
-    issuer::Issuer,
+    issuance::issuer::Issuer,
     plan::{
         renew::RECHECK_INTERVAL,
         sign_crl::{next_issuer_crl, unlisted_revocations},
     },
+    revocation::crl::{CrlCommand, CrlRecord},
     x509::{CertificateFacts, crl::CrlContents},
 };
 use carrack_base::keys::server_keys::ServerKeys;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use carrack_authority::{
-    State, WatchKey, crl::sync::INVENTORY_KEYS, federation::Datacenter, plan::renew::RECHECK_INTERVAL,
+    State, WatchKey, federation::Datacenter, plan::renew::RECHECK_INTERVAL, revocation::crl::sync::INVENTORY_KEYS,
 };
 use carrack_base::grpc_client::call_with_timeout;
 use carrack_proto::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_agent::enroll::agent_token::{AgentTokenText, KIND};
 use carrack_authority::{
     Command,
-    agent::{AGENT_TOKEN_TTL_MAX, AgentToken, ProvenNode, ProvenPod},
+    cluster::agent::{AGENT_TOKEN_TTL_MAX, AgentToken, ProvenNode, ProvenPod},
     id::Revision,
     spiffe::Name,
     time::Timestamp,

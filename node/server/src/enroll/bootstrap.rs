@@ -5,14 +5,16 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, WatchKey,
-    ca_config::CaConfig,
+    cluster::member::{Addresses, Member, ServerCertificate},
     command::Bootstrap,
     federation::Datacenter,
     id::{FeatureLevel, NodeId, Revision},
     key::Der,
-    member::{Addresses, Member, ServerCertificate},
     plan::renew::RECHECK_INTERVAL,
-    root::{NewRoot, Root, RootPhase, RootSet},
+    roots::{
+        ca_config::CaConfig,
+        root::{NewRoot, Root, RootPhase, RootSet},
+    },
     state::Cluster,
     time::Timestamp,
     x509::VerifiedServerCsr,

@@ -9,11 +9,11 @@ use std::{fmt, str::FromStr, time::Duration};
 use carrack_agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret};
 use carrack_authority::{
     Command,
-    acl::token::federation_secret_digest,
+    access::acl::token::federation_secret_digest,
     federation::{Datacenter, FEDERATION_TOKEN_TTL_MAX, FederationToken, WAN_ADDRESSES_MAX},
     id::{Digest, Revision},
-    redacted::Redacted,
     spiffe::{Name, TrustDomain},
+    text::redacted::Redacted,
     time::Timestamp,
 };
 use carrack_base::config::HostPort;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use carrack_authority::{
-    formation::{EmptyServer, Report},
+    cluster::formation::{EmptyServer, Report},
     id::StoreId,
     spiffe::Name,
 };

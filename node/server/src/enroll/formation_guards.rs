@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{State, WatchKey, plan::renew::RECHECK_INTERVAL, root::Ca, spiffe::Name};
+use carrack_authority::{State, WatchKey, plan::renew::RECHECK_INTERVAL, roots::root::Ca, spiffe::Name};
 use carrack_base::{file_worker, log, network::Network};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};

@@ -8,9 +8,9 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_agent::enroll::first_contact::{FirstContact, FirstContactError};
 use carrack_authority::{
+    cluster::member::Addresses,
     id::{FeatureLevel, NodeId, StoreId},
     key::Der,
-    member::Addresses,
     spiffe::{Name, SpiffeError},
 };
 use carrack_base::{

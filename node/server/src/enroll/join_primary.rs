@@ -10,7 +10,7 @@ use carrack_authority::{
     id::{FeatureLevel, Revision},
     key::Der,
     plan::renew::RECHECK_INTERVAL,
-    root::Ca,
+    roots::root::Ca,
     spiffe::{Name, TrustDomain},
 };
 use carrack_base::{

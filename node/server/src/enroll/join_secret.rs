@@ -13,8 +13,8 @@ use std::{
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use carrack_authority::{
-    Command, State, WatchKey, id::Digest, join_secret::Retirement, levels::JOIN_SECRETS, redacted::Redacted,
-    spiffe::Name,
+    Command, State, WatchKey, cluster::join_secret::Retirement, id::Digest, levels::JOIN_SECRETS, spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_base::{
     input_file::read_text,

@@ -8,10 +8,10 @@ use std::{fmt, str::FromStr, time::Duration};
 use carrack_agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret};
 use carrack_authority::{
     Command,
-    acl::{AccessorId, token::join_secret_digest},
+    access::acl::{AccessorId, token::join_secret_digest},
+    cluster::member::JoinToken,
     id::{Digest, Revision},
     levels::JOIN_TOKEN_CREATORS,
-    member::JoinToken,
     spiffe::Name,
     time::Timestamp,
 };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{Command, WatchKey, member::Member};
+use carrack_authority::{Command, WatchKey, cluster::member::Member};
 use carrack_base::log;
 use carrack_raft::Replica;
 use tokio::time::{Instant, sleep};

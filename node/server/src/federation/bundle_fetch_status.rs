@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{State, spiffe::TrustDomain, trust::FederatedBundle};
+use carrack_authority::{State, issuance::trust::FederatedBundle, spiffe::TrustDomain};
 use tokio::time::Instant;
 
 /// The result of the last fetch of each federated bundle. It is kept in memory only.
@@ -62,8 +62,8 @@ impl BundleFetchStatus {
 mod tests {
     use carrack_authority::{
         id::Revision,
+        issuance::trust::{BundleEndpoint, BundleProfile},
         time::Timestamp,
-        trust::{BundleEndpoint, BundleProfile},
     };
 
     use super::*;

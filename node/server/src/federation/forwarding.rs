@@ -8,9 +8,8 @@ use carrack_authority::{
     State,
     federation::{Datacenter, Table},
     id::{Digest, Revision},
-    redacted::Redacted,
     spiffe::Name,
-    stable_text::NO_PATH_TO_DATACENTER,
+    text::{redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER},
 };
 use carrack_base::grpc_client::call_with_timeout;
 use carrack_federation::{WanError, takeover::promotion::RolePort};

@@ -7,7 +7,7 @@ use std::{
 
 use carrack_authority::{
     Command, State, WatchKey, federation::Datacenter, id::FeatureLevel, plan::renew::RECHECK_INTERVAL,
-    takeover::HandbackPart,
+    recovery::takeover::HandbackPart,
 };
 use carrack_base::{
     grpc_client::{call_with_timeout, failure_reason},

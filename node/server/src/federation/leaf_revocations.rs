@@ -5,14 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     State, WatchKey,
-    acl::AccessorId,
-    error_text::counted,
+    access::acl::AccessorId,
     federation::Datacenter,
     id::{KeyId, Serial},
-    issuance::{Grant, IssuanceRecord},
-    issuer::IssuerPhase,
+    issuance::{Grant, IssuanceRecord, issuer::IssuerPhase},
     revocation::{REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
+    text::error_text::counted,
     time::Timestamp,
 };
 use carrack_base::grpc_client::call_with_timeout;

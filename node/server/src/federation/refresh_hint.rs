@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{WatchKey, id::NodeId, partners::BundleHost, plan::renew::RECHECK_INTERVAL};
+use carrack_authority::{WatchKey, id::NodeId, plan::renew::RECHECK_INTERVAL, roots::partners::BundleHost};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;

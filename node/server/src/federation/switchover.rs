@@ -10,8 +10,8 @@ use carrack_authority::{
     federation::Datacenter,
     levels::SWITCHOVER,
     plan::renew::RECHECK_INTERVAL,
+    recovery::switchover::{SwitchoverCommand, SwitchoverId, SwitchoverPhase, SwitchoverReport},
     spiffe::Name,
-    switchover::{SwitchoverCommand, SwitchoverId, SwitchoverPhase, SwitchoverReport},
 };
 use carrack_base::{grpc_client::call_with_timeout, log};
 use carrack_federation::WanError;

@@ -6,8 +6,10 @@ use carrack_agent::{leaf_cache::LeafCache, trust_report::DRAIN_CHECK_INTERVAL};
 use carrack_authority::{
     State, WatchKey,
     id::KeyId,
-    party::{LoadedTrust, PartyId, PartyReport, REPORT_INTERVAL},
-    root::Ca,
+    roots::{
+        party::{LoadedTrust, PartyId, PartyReport, REPORT_INTERVAL},
+        root::Ca,
+    },
     time::Timestamp,
 };
 use tokio::time::{Instant, sleep_until};

@@ -11,13 +11,13 @@ use carrack_authority::{
     Command, State, WatchKey,
     federation::Table,
     id::{KeyId, NodeId, Revision},
-    issuer::{Issuer, IssuerPhase, IssuerRequest},
+    issuance::issuer::{Issuer, IssuerPhase, IssuerRequest},
     levels::CRLS,
     plan::{
         renew::{OwnIssuerStatus, RECHECK_INTERVAL, issuer_renewal_time, next_root_to_request, own_issuers},
         sign_crl::is_withdrawn,
     },
-    root::Ca,
+    roots::root::Ca,
     time::Timestamp,
     x509::{
         CertificateFacts, RequestedName, build_csr,

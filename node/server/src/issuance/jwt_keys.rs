@@ -10,12 +10,12 @@ use std::{
 use carrack_authority::{
     Command, State, WatchKey,
     id::{KeyId, NodeId},
+    issuance::trust::{JWT_KEY_SIGNING_PERIOD, JwtKey},
     key::{KeyKind, Signer},
     plan::{jwt_key::is_jwt_key_due, waits::jwt_signing_key},
+    revocation::tombstone::Withdrawn,
     spiffe::Name,
     time::Timestamp,
-    tombstone::Withdrawn,
-    trust::{JWT_KEY_SIGNING_PERIOD, JwtKey},
 };
 use carrack_base::{keys::server_keys::ServerKeys, log};
 use carrack_federation::PrimaryPort;

@@ -8,11 +8,11 @@ use carrack_agent::{
     leaf_source::{CachedLeaf, LeafSource, LeafTrust},
 };
 use carrack_authority::{
-    acl::{AccessorId, Token},
+    access::acl::{AccessorId, Token},
     issuance::{HolderId, Issuance},
     key::KeyKind,
     plan::reissue::early_renewal_window,
-    root::RootPhase,
+    roots::root::RootPhase,
     spiffe::{Name, SpiffeId},
     time::Timestamp,
 };

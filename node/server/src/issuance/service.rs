@@ -21,16 +21,16 @@ use arc_swap::ArcSwapOption;
 use carrack_agent::issue_error::{HALT_UNKNOWN, ISSUE_TIMEOUT, IssueError, NO_ROOM};
 use carrack_authority::{
     Command, Outcome, Rejection, State,
-    acl::Token,
-    acme::{AcmeCommand, Finalization, is_acme_slot},
-    error_text::variant_words,
+    access::{
+        acl::Token,
+        acme::{AcmeCommand, Finalization, is_acme_slot},
+    },
     id::{KeyId, NodeId, Revision},
-    issuance::{Grant, HolderId, Issuance, Review, SLOT_BYTES_MAX, ServiceAccount},
-    issuer::Issuer,
+    issuance::{Grant, HolderId, Issuance, Review, SLOT_BYTES_MAX, ServiceAccount, issuer::Issuer, leaf::LeafIssuer},
     key::{Der, Signer},
-    leaf::LeafIssuer,
-    root::Root,
+    roots::root::Root,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
+    text::error_text::variant_words,
     time::Timestamp,
     x509::{
         dns_constraints::DnsConstraints, facts::CertificateFacts, leaf_name::LeafName, served_chain::ParentCertificates,

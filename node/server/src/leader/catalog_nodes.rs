@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     catalog::{DISCONNECTED_RETENTION, NodeChange, NodeEvent},
-    party::PartyId,
+    roots::party::PartyId,
     time::Timestamp,
 };
 use carrack_base::log;

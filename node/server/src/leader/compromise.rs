@@ -6,11 +6,12 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    compromise::CompromisedServer,
-    exposure::RemovalDecision,
     plan::compromise::{CompromiseStep, respond, respond_to_datacenter, respond_to_revoked_root},
-    root::Ca,
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    revocation::{compromise::CompromisedServer, exposure::RemovalDecision},
+    roots::{
+        root::Ca,
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
 };
 use carrack_base::log;
 use carrack_integrations::provider::BuiltinProvider;

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, WatchKey,
-    party::{PARTIES_PER_COMMAND_MAX, PartyCommand},
     plan::revoked_programs::revoked_programs,
+    roots::party::{PARTIES_PER_COMMAND_MAX, PartyCommand},
 };
 use carrack_base::log;
 use carrack_raft::AppliedState;

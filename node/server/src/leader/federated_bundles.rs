@@ -7,10 +7,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
+    issuance::trust::{BundleEndpoint, BundleProfile, FederatedBundle},
     key::Der,
     plan::renew::RECHECK_INTERVAL,
     spiffe::{SpiffeUri, TrustDomain},
-    trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
 use carrack_base::{
     jwt::{

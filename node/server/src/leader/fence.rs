@@ -11,8 +11,10 @@ use carrack_authority::{
     WatchKey,
     id::NodeId,
     plan::renew::RECHECK_INTERVAL,
-    promotion::ClaimRefusal,
-    takeover::{GenerationCertificate, LostServers},
+    recovery::{
+        promotion::ClaimRefusal,
+        takeover::{GenerationCertificate, LostServers},
+    },
     x509::ServerId,
 };
 use carrack_base::{

@@ -9,7 +9,7 @@ use carrack_authority::{
         initialize::{InitializeStep, plan},
         renew::RECHECK_INTERVAL,
     },
-    root::Ca,
+    roots::root::Ca,
 };
 use carrack_base::log;
 use carrack_integrations::provider::{Providers, RootRequest, builtin::BUILTIN};

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    error_text::variant_words,
     id::NodeId,
     plan::members::{MemberAction, RaftMembership, plan},
-    root::Ca,
+    roots::root::Ca,
+    text::error_text::variant_words,
 };
 use carrack_base::log;
 use carrack_raft::{AppliedState, Replica, Replication, Status};

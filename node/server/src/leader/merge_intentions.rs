@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
-    intention::Party,
+    access::intention::Party,
     plan::{
         merge_intentions::{DestinationMerge, plan},
         renew::RECHECK_INTERVAL,

@@ -9,9 +9,9 @@ use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use carrack_authority::{
     WatchKey,
+    access::login::{AuthMethod, KUBERNETES},
     backoff::Backoff,
     id::Revision,
-    login::{AuthMethod, KUBERNETES},
     spiffe::Name,
 };
 use carrack_base::log;

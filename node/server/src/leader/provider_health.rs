@@ -6,10 +6,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     id::KeyId,
-    issuer::IssuerPhase,
+    issuance::issuer::IssuerPhase,
     levels::EXTERNAL_ROOTS,
-    root::{Ca, Root},
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    roots::{
+        root::{Ca, Root},
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
     time::Timestamp,
     x509::supplied::can_cross_sign,
 };

@@ -10,8 +10,7 @@ use carrack_authority::{
         renew::RECHECK_INTERVAL,
         rotate::{PrunableRoot, drained_compromised_roots, prune, untainted_cross_signers},
     },
-    root::Ca,
-    rotation::RotationCause,
+    roots::{root::Ca, rotation::RotationCause},
 };
 use carrack_base::log;
 use carrack_integrations::provider::Providers;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{WatchKey, login::AuthMethod, root::Ca, spiffe::Name, x509::pem};
+use carrack_authority::{WatchKey, access::login::AuthMethod, roots::root::Ca, spiffe::Name, x509::pem};
 use carrack_base::config::InjectConfig;
 use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
 use carrack_raft::AppliedState;

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{WatchKey, party::PartyId};
+use carrack_authority::{WatchKey, roots::party::PartyId};
 use carrack_base::log;
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};

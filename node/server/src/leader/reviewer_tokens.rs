@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{Command, State, WatchKey, login::AuthMethod, plan::renew::RECHECK_INTERVAL};
+use carrack_authority::{Command, State, WatchKey, access::login::AuthMethod, plan::renew::RECHECK_INTERVAL};
 use carrack_base::keys::server_keys::ServerKeys;
 use carrack_integrations::auth::kubernetes::{KUBERNETES, settings::Settings};
 use carrack_ports::error_chain::format_chain;

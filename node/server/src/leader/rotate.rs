@@ -12,8 +12,7 @@ use carrack_authority::{
         rotate::{RotationStep, due_rotation, ready_activation, rotate},
         waits::{Presence, Waits, time_to_next_deadline},
     },
-    root::Ca,
-    rotation::RotationRequest,
+    roots::{root::Ca, rotation::RotationRequest},
 };
 use carrack_base::{keys::serial::random_serial, log};
 use carrack_integrations::provider::{CrossCertToSign, Providers, RootRequest};

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
-    acl::secrets::TokenSecretKey,
-    acme::AcmeCommand,
-    external_ca::{ExternalProvider, RequestedRoot},
+    access::{acl::secrets::TokenSecretKey, acme::AcmeCommand},
     plan::{
         renew::RECHECK_INTERVAL,
         seal::{Reseal, SealedRecord, plan},
     },
-    root::{Ca, SealedKey},
+    roots::{
+        external_ca::{ExternalProvider, RequestedRoot},
+        root::{Ca, SealedKey},
+    },
 };
 use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
 use carrack_raft::{AppliedState, Replica};

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     plan::server_ca::{ServerCaStep, expired_at, is_succession_key_due, server_ca},
-    root::Ca,
+    roots::root::Ca,
     time::Timestamp,
 };
 use carrack_base::log;

@@ -14,8 +14,8 @@ use std::{
 
 use carrack_authority::{
     Command, State, WatchKey,
-    acl::AccessorId,
-    agent::{Agent, ProvenPod},
+    access::acl::AccessorId,
+    cluster::agent::{Agent, ProvenPod},
     issuance::{RELEASE_BATCH_MAX, ServedPod},
     spiffe::Name,
 };

@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    issuer::SignedIssuer,
-    member::ServerCertificate,
+    cluster::member::ServerCertificate,
+    issuance::issuer::SignedIssuer,
     plan::{
         renew::RECHECK_INTERVAL,
         sign::{SignIssuer, SignServerCertificate, issuers, server_certificates},
     },
-    root::Ca,
+    roots::root::Ca,
     x509::csr::{CsrLimits, VerifiedIssuerCsr, VerifiedServerCsr},
 };
 use carrack_base::keys::serial::random_serial;

@@ -7,17 +7,19 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     State,
-    crl::CrlGap,
     federation::Datacenter,
     id::{KeyId, NodeId},
-    mesh::OutdatedMesh,
     plan::{
         compromise::{CompromiseBlocker, CompromiseStep, respond, respond_to_datacenter},
         rotate::{RotationPlan, replaces_cross_signer, rotate},
         waits::{Detail, Presence, Wait, WaitKind, WaitState},
     },
-    root::{Root, RootPhase},
-    rotation::{Rotation, RotationCause},
+    revocation::crl::CrlGap,
+    roots::{
+        mesh::OutdatedMesh,
+        root::{Root, RootPhase},
+        rotation::{Rotation, RotationCause},
+    },
     spiffe::Name,
     time::Timestamp,
     x509::supplied::is_generated,
@@ -337,7 +339,7 @@ mod tests {
     use carrack_authority::{
         id::Revision,
         plan::waits::{PartyKind, PartyList, RemotePrerequisite},
-        rotation::ACK_TIMEOUT,
+        roots::rotation::ACK_TIMEOUT,
     };
 
     use super::*;

@@ -9,8 +9,8 @@ use std::{
 use carrack_authority::{
     State,
     id::KeyId,
+    issuance::service_names::AssignedNames,
     plan::namespaces::{CRL_RESERVE, unrevoked_leaves},
-    service_names::AssignedNames,
     spiffe::{Identity, SpiffeId},
     time::Timestamp,
 };

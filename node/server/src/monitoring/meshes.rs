@@ -2,11 +2,13 @@
 
 use carrack_authority::{
     State,
-    error_text::counted,
     id::KeyId,
     levels::MESH_TRUST,
-    mesh::{MeshKind, OutdatedMesh, ProxyCount},
-    rotation::RootSource,
+    roots::{
+        mesh::{MeshKind, OutdatedMesh, ProxyCount},
+        rotation::RootSource,
+    },
+    text::error_text::counted,
     time::Timestamp,
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};

@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     State,
     federation::Table,
-    issuer::IssuerPhase,
-    root::{Ca, RootPhase},
+    issuance::issuer::IssuerPhase,
+    roots::root::{Ca, RootPhase},
 };
 use carrack_base::{
     log,
@@ -50,7 +50,7 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
 
         let mut watched = watched_certificates(&context.replica.state().state);
         for (certificate, alarm) in alarms.observe(&watched, context.replica.cluster_time()) {
-            log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::error_text::variant_words(&alarm), "a certificate expires soon");
+            log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::text::error_text::variant_words(&alarm), "a certificate expires soon");
         }
         watched.extend(supplied_certificates::stored(&context, &context.replica.state().state));
         watched.extend(supplied_certificates::local(&context));

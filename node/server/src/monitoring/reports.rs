@@ -18,11 +18,11 @@ use std::{
 
 use carrack_authority::{
     State,
+    cluster::member::{MEMBERS_MAX, Member},
     federation::{DATACENTERS_MAX, Datacenter, Table},
     id::{Digest, NodeId},
     levels::KEY_EXPOSURE_REPORTS,
-    member::{MEMBERS_MAX, Member},
-    root::ROOTS_MAX,
+    roots::root::ROOTS_MAX,
     spiffe::Name,
     time::Timestamp,
 };

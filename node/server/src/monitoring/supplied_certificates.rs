@@ -4,10 +4,10 @@ use std::sync::Mutex;
 
 use carrack_authority::{
     State, WatchKey,
+    access::login::KUBERNETES,
     id::Revision,
     key::Der,
-    login::KUBERNETES,
-    root::{Ca, RootPhase},
+    roots::root::{Ca, RootPhase},
     time::Timestamp,
 };
 use carrack_base::{

@@ -6,10 +6,12 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
     Command, Rejection, State,
-    acl::AccessorId,
-    acme::{AcmeCommand, AcmeCredential, AcmeExtension, NewCredential},
+    access::{
+        acl::AccessorId,
+        acme::{AcmeCommand, AcmeCredential, AcmeExtension, NewCredential},
+    },
     levels::{ACME, ACME_EXTENSIONS},
-    root::SealedKey,
+    roots::root::SealedKey,
     spiffe::Name,
     time::format_go_duration,
 };

@@ -1,6 +1,6 @@
 //! Warnings about the addresses and URLs in requests.
 
-use carrack_authority::login::AuthMethod;
+use carrack_authority::access::login::AuthMethod;
 use carrack_base::{
     address::{Address, AddressWarning, url_warning},
     json_body::is_name,

@@ -13,12 +13,14 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State, WatchKey,
-    ca_config::CaSettings,
     id::Revision,
     key::KeyKind,
     levels::{TAKEOVER_REPAIRS, WRITTEN_CONFIG},
-    root::{NewRoot, Root, RootPhase},
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    roots::{
+        ca_config::CaSettings,
+        root::{NewRoot, Root, RootPhase},
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
     time::format_go_duration,
     x509::{
         CertificateFacts,

@@ -7,18 +7,20 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     State,
-    compromise::CompromisedServer,
+    cluster::member::Member,
     id::KeyId,
     issuance::{Grant, HolderId, Issuance},
-    member::Member,
-    mesh::{MeshKind, OutdatedMesh},
-    party::PartyId,
     plan::{
         rotate::{blocking_waits, rotate, schedule_blocker},
         waits::{Presence, Renewal, Waits, waits},
     },
-    root::{Root, RootPhase},
-    rotation::{LastRotation, Rotation, RotationCause, RotationProgress},
+    revocation::compromise::CompromisedServer,
+    roots::{
+        mesh::{MeshKind, OutdatedMesh},
+        party::PartyId,
+        root::{Root, RootPhase},
+        rotation::{LastRotation, Rotation, RotationCause, RotationProgress},
+    },
     spiffe::Name,
     time::{Timestamp, format_go_duration},
 };

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use carrack_authority::{
     State,
-    acl::{Token, resolve::Authorizer},
+    access::acl::{Token, resolve::Authorizer},
     catalog::{CatalogNode, StoredInstance},
     spiffe::Name,
 };

@@ -5,14 +5,14 @@ mod provider_credentials;
 
 use carrack_authority::{
     Command, Rejection, State,
-    compromise::CompromisedServer,
     federation::Datacenter,
     id::{KeyId, NodeId},
     levels::COMPROMISE,
     plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
-    redacted::Redacted,
-    rotation::{RETIRED_MAX, RotationCause, RotationEnd},
+    revocation::compromise::CompromisedServer,
+    roots::rotation::{RETIRED_MAX, RotationCause, RotationEnd},
     spiffe::Name,
+    text::redacted::Redacted,
     x509::CertificateFacts,
 };
 use carrack_base::log;

@@ -4,21 +4,20 @@ use std::{fmt::Display, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    crl::{
-        CrlCommand, LATE_AFTER,
-        subscriber::{Subscriber, SubscriberId, SubscriberList},
-    },
-    error_text::counted,
     id::{KeyId, Revision, Serial},
     levels::{TENANT_SHARES, WITHDRAWN_ISSUERS},
-    party::ProgramToken,
     plan::{
         crl::{gap, start_gap},
         root_crl::unlisted_issuers,
         sign_crl::{is_withdrawn, unlisted_revocations},
         waits::{Presence, Waits},
     },
-    root::Root,
+    revocation::crl::{
+        CrlCommand, LATE_AFTER,
+        subscriber::{Subscriber, SubscriberId, SubscriberList},
+    },
+    roots::{party::ProgramToken, root::Root},
+    text::error_text::counted,
     time::Timestamp,
     x509::crl::CRL_ENTRIES_MAX,
 };

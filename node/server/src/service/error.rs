@@ -4,7 +4,7 @@ use std::error::Error;
 
 use carrack_authority::{
     Rejection,
-    stable_text::{PERMISSION_DENIED, RATE_LIMITED},
+    text::stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
 use carrack_base::json_body::BodyError;
 use carrack_integrations::auth::jwt::ConfigError;

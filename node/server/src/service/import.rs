@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use carrack_authority::{
     Command,
-    import::{ImportChange, ImportStep, Migration},
+    access::import::{ImportChange, ImportStep, Migration},
     levels::IMPORT,
 };
 use carrack_base::json_body::BodyError;

@@ -7,9 +7,9 @@ mod weakly_typed;
 use std::collections::BTreeMap;
 
 use carrack_authority::{
-    intention::{BadIntention, EntryDraft, Intention, Party, SourceDraft},
-    redacted::Redacted,
+    access::intention::{BadIntention, EntryDraft, Intention, Party, SourceDraft},
     spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_base::json_body::{self, BodyError};
 use carrack_client::intention::{IntentionRequest, SERVICE_INTENTIONS};

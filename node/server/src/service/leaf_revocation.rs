@@ -3,11 +3,11 @@
 
 use carrack_authority::{
     Command, Rejection, State,
-    ca_config::LEAF_TTL_MAX,
     id::Serial,
     issuance::BACKDATING,
     levels::LEAF_REVOCATIONS,
     revocation::{BULK_REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, SMALL_REVOCATION_MAX},
+    roots::ca_config::LEAF_TTL_MAX,
     time::Timestamp,
 };
 use carrack_client::ca::{LeafRevocations, RevokedLeaf, UnreachedDatacenter};

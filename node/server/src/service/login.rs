@@ -23,13 +23,15 @@ mod verifier;
 
 use carrack_authority::{
     Command, State,
-    acl::{AccessorId, Token, annotations::AclObject, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
+    access::{
+        acl::{AccessorId, Token, annotations::AclObject, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
+        login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, NewLogin},
+    },
     audit::Actor,
     id::Revision,
     levels::{AUDIT, LOGIN_ATTRIBUTES},
-    login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, NewLogin},
-    redacted::Redacted,
     spiffe::Name,
+    text::redacted::Redacted,
     time::Timestamp,
 };
 use carrack_client::{acl::LoginRequest, value::Secret};

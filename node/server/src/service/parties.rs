@@ -4,12 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     Command, State,
-    crl::subscriber::SubscriberId,
     id::KeyId,
     levels::LOADED_TRUST,
-    party::{LoadedTrust, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId, PartyRecord, PartyReport, ProgramToken},
-    redacted::Redacted,
+    revocation::crl::subscriber::SubscriberId,
+    roots::party::{
+        LoadedTrust, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId, PartyRecord, PartyReport, ProgramToken,
+    },
     spiffe::Name,
+    text::redacted::Redacted,
     time::Timestamp,
 };
 use carrack_client::ca::{PartyDismissalRequest, PartyDismissalResponse, ProgramReportRequest};

@@ -6,7 +6,7 @@ mod intentions;
 mod list_parameters;
 mod logins;
 
-use carrack_authority::pattern_hints::limit_warnings;
+use carrack_authority::text::pattern_hints::limit_warnings;
 use carrack_client::warning::{Warning, WarningCode};
 
 pub use self::{

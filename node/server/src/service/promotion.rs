@@ -5,11 +5,13 @@ pub mod losses;
 use carrack_authority::{
     Command, State,
     levels::PAUSED_PROMOTION,
-    promotion::PromotionLimit,
-    redacted::Redacted,
-    root::{BUILTIN, NewRoot},
-    rotation::RotationCause,
+    recovery::promotion::PromotionLimit,
+    roots::{
+        root::{BUILTIN, NewRoot},
+        rotation::RotationCause,
+    },
     spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_client::{
     federation::PromotionPolicy,

@@ -15,8 +15,10 @@ use carrack_authority::{
     key::KeyKind,
     levels::{PARTNER_WAIT, ROTATIONS},
     plan::partner_wait::partner_wait,
-    root::Root,
-    rotation::{ACK_TIMEOUT, RootSource, Rotation, RotationCause, RotationControl, RotationRequest},
+    roots::{
+        root::Root,
+        rotation::{ACK_TIMEOUT, RootSource, Rotation, RotationCause, RotationControl, RotationRequest},
+    },
     time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, crl::check_crl_signer, supplied::has_parent_ca},
 };
@@ -346,7 +348,7 @@ pub async fn control(
     if control == RotationControl::SkipPartnerWait {
         require_skippable_wait(view.state())?;
     }
-    log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.accessor.map(log::display), "an \
+    log::warn!(%rotation, control = %carrack_authority::text::error_text::variant_words(&control), accessor = view.accessor.map(log::display), "an \
         operator is pausing, resuming or forcing a root rotation, or skipping its wait for federated trust domains");
     session.propose(Command::ControlRotation { rotation, control }).await?;
     Ok(())

@@ -9,8 +9,10 @@ use std::{
 use carrack_authority::{
     Command, Rejection, State,
     id::Revision,
-    leaf::check_name_under_roots,
-    service_names::{NameAssignment, delegation_holder},
+    issuance::{
+        leaf::check_name_under_roots,
+        service_names::{NameAssignment, delegation_holder},
+    },
     spiffe::Name,
     time::format_go_duration,
     x509::leaf_name::LeafName,

@@ -10,10 +10,10 @@ mod takeover;
 
 use carrack_authority::{
     State,
-    issuer::{Issuer, IssuerPhase},
-    member::Member,
+    cluster::member::Member,
+    issuance::issuer::{Issuer, IssuerPhase},
     plan::upgrade::{UpgradeProgress, upgrade},
-    root::Root,
+    roots::root::Root,
 };
 use carrack_base::telemetry::problems::Problem;
 use carrack_client::status::{

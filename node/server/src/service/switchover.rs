@@ -9,8 +9,8 @@ use carrack_authority::{
     State,
     federation::Datacenter,
     id::Revision,
+    recovery::switchover::{SwitchoverPhase, SwitchoverReport},
     spiffe::Name,
-    switchover::{SwitchoverPhase, SwitchoverReport},
 };
 use carrack_client::switchover::SwitchoverStatus;
 use futures::future::join_all;

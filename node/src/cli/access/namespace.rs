@@ -3,7 +3,7 @@
 pub(crate) mod class;
 pub mod scope;
 
-use carrack_authority::error_text::counted;
+use carrack_authority::text::error_text::counted;
 use carrack_client::{
     Response,
     acl::{AclDefaults, NamespaceContents, NamespaceEntry, NamespaceRequest},

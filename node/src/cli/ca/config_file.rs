@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use carrack_authority::acl::hcl;
+use carrack_authority::access::acl::hcl;
 use carrack_base::json_body::is_name;
 use serde_json::{Map, Value};
 

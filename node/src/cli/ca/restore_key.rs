@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use carrack_authority::root::{LOST_PROVIDER, NewRoot};
+use carrack_authority::roots::root::{LOST_PROVIDER, NewRoot};
 use carrack_client::{ca::RootKeyRequest, endpoints};
 use carrack_server::backup::recover::UnlockedBackup;
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{error_text::counted, redacted::Redacted};
+use carrack_authority::text::{error_text::counted, redacted::Redacted};
 use carrack_client::{
     ca::{DatacenterRevocationRequest, RetiredRootRequest, ServerCaRotationRequest, ServerRevocationRequest},
     endpoints,

@@ -1,8 +1,8 @@
 //! `carrack ca rotate --plan`: a dry run that prints the steps of a root rotation from the cluster's current state.
 
 use carrack_authority::{
-    error_text::counted,
     plan::reissue::{DEFAULT_RENEWAL_RATE, reissue_rate},
+    text::error_text::counted,
 };
 use carrack_client::{
     ca::{CaRoot, CaStatus, RotationPlan},

@@ -2,9 +2,9 @@
 //! can run, and the certificates that remain under each root.
 
 use carrack_authority::{
-    acme,
-    error_text::counted,
+    access::acme,
     spiffe::{SpiffeId, SpiffePath},
+    text::error_text::counted,
 };
 use carrack_client::{
     Response,

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::error_text::counted;
+use carrack_authority::text::error_text::counted;
 use carrack_base::system::SystemClock;
 use carrack_client::ca::{CaStatus, describe_phase};
 use clap::Args;

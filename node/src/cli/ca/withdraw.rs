@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::error_text::counted;
+use carrack_authority::text::error_text::counted;
 use carrack_client::{
     ca::{IssuerWithdrawalRequest, IssuerWithdrawalResponse},
     endpoints::WITHDRAW_ISSUER,
@@ -26,7 +26,7 @@ pub struct WithdrawArguments {
     #[arg(long, value_name = "ID")]
     pub issuer: String,
     /// How long to wait for the renewals. The command then lists the remaining certificates, and fails
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = carrack_authority::duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = carrack_authority::text::duration::parse)]
     timeout: Duration,
     /// Withdraw the issuer immediately. Its certificates in use are rejected until they are renewed
     #[arg(long)]

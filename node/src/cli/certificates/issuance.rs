@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::{Digest, NodeId},
     issuance::{EMPTY_HEAD, Grant, Holder, HolderId, Issuance, Review, ServiceAccount, link},
     spiffe::{Identity, Name, SpiffeError},

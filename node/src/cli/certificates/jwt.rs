@@ -1,7 +1,7 @@
 //! `carrack jwt`: requests JWT-SVIDs for systems that do not accept certificates, such as cloud providers, and manages
 //! the signing keys.
 
-use carrack_authority::trust::JWT_SVID_TTL_MAX;
+use carrack_authority::issuance::trust::JWT_SVID_TTL_MAX;
 use carrack_base::config::duration;
 use carrack_client::{
     ca::JwtSvidRequest,

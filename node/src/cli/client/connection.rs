@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
-use carrack_authority::{redacted::Redacted, spiffe::Name};
+use carrack_authority::{spiffe::Name, text::redacted::Redacted};
 use carrack_base::{
     address::{Address, AddressWarning, url_warning},
     config::CertificateFiles,

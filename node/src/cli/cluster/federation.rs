@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{error_text::counted, time::format_short_duration};
+use carrack_authority::{text::error_text::counted, time::format_short_duration};
 use carrack_client::{
     endpoints::{CREATE_FEDERATION_TOKEN, READ_FEDERATION, REMOVE_DATACENTER, SET_PROMOTION_POLICY},
     federation::{

@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::{error_text::counted, spiffe::Name};
+use carrack_authority::{spiffe::Name, text::error_text::counted};
 use carrack_base::config::CertificateFiles;
 use carrack_client::endpoints::{
     APPLY_IMPORT, FINISH_IMPORT, LIST_ROOTS, PLAN_IMPORT, READ_AGENT_SELF, READ_TOKEN_SECRETS,

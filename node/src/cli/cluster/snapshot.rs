@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::error_text::counted;
+use carrack_authority::text::error_text::counted;
 use carrack_base::input_file::read_bytes_from;
 use carrack_client::{
     backup::RestoreResponse,

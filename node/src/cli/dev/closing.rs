@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use carrack_authority::error_text::counted;
+use carrack_authority::text::error_text::counted;
 
 use super::{
     CALLER, DevError, DevOptions, SERVICE,

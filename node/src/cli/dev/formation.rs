@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_agent::data_directory::AGENT_FILE;
-use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
+use carrack_authority::{issuance::issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
     config::{
         Config, HostPort, Layers, Purpose,

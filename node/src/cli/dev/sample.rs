@@ -1,7 +1,7 @@
 //! The demo that `carrack dev` runs. A service in one datacenter connects to a service in another over mTLS. Their
 //! agents supply the certificates and authorize the connection.
 
-use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
+use carrack_authority::{access::acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
 use carrack_base::{
     input_file::read_text_blocking,
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use carrack_authority::redacted::{Redacted, UNMARKED};
+use carrack_authority::text::redacted::{Redacted, UNMARKED};
 use carrack_client::url::encode_path_segment;
 
 use crate::cli::ca::config::is_ca_config_key;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 
 pub(crate) const ADVICE: &str = "to read the token from a file, put `@` before the path, as in `@/path/to/token`";
 

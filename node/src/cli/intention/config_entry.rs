@@ -3,11 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use carrack_authority::{
-    acl::{
-        hcl,
-        hcl::{Item, SpannedText},
-    },
-    redacted::Redacted,
+    access::acl::hcl::{self, Item, SpannedText},
+    text::redacted::Redacted,
 };
 use carrack_client::{endpoints::WRITE_CONFIG_ENTRY, intention::SERVICE_INTENTIONS};
 use serde_json::{Map, Value, json};

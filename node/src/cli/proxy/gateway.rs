@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::duration;
+use carrack_authority::text::duration;
 use carrack_base::config::agent::socket_path;
 use carrack_proxy::gateway::{Destination, GatewayRegistration};
 use carrack_startup::GatewayOptions;

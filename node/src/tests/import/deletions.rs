@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{Router, extract::Request, http::StatusCode};
-use carrack_authority::acl::PolicyId;
+use carrack_authority::access::acl::PolicyId;
 use serde_json::{Value, json};
 
 use super::{IMPORT, export, id, import, jwt_method, plan, policy, token};

@@ -1,7 +1,7 @@
 //! The lists of tokens, policies, roles, auth methods and binding rules.
 
 use axum::{http::StatusCode, response::Response};
-use carrack_authority::acl::AccessorId;
+use carrack_authority::access::acl::AccessorId;
 use carrack_client::endpoints::{
     LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_NAMESPACES, LIST_POLICIES, LIST_ROLES, LIST_TOKENS, READ_POLICY,
 };

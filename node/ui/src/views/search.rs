@@ -7,7 +7,7 @@ pub(super) mod services;
 pub(super) mod term;
 
 use axum::response::Response;
-use carrack_authority::redacted::{Redacted, UNMARKED};
+use carrack_authority::text::redacted::{Redacted, UNMARKED};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use carrack_authority::{
-    acl::{
+    access::acl::{
         AccessorId, Namespace, NodeIdentity, Policy, PolicyId, Role, RoleId, Rule, ServiceIdentity, Token,
         namespace::Deletion,
         rules::{Access, NamePattern, Resource, Scope},

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use carrack_authority::{
-    id::Revision,
-    intention::{
+    access::intention::{
         Action, Effect, Intention, Party, Pattern, Permission,
         permission::{ClaimTest, HeaderTest, JwtProvider, JwtRequirement, Method, PathTest, ValueTest},
     },
+    id::Revision,
     time::Timestamp,
 };
 

@@ -1,6 +1,8 @@
 //! Protobuf conversions for the DNS names of services, which are replicated between datacenters.
 
-use carrack_authority::{id::Revision, service_names::AssignedNames, time::Timestamp, x509::leaf_name::LeafName};
+use carrack_authority::{
+    id::Revision, issuance::service_names::AssignedNames, time::Timestamp, x509::leaf_name::LeafName,
+};
 
 use super::{MalformedMessage, malformed_field, service_from_wire};
 use crate::wan;

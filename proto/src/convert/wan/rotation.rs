@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use carrack_authority::{
-    mesh::{ProxyCount, ProxyReport, RootProxies},
-    root::ROOTS_MAX,
-    rotation::{RootProgress, RotationProgress, TaintedRoot},
+    roots::{
+        mesh::{ProxyCount, ProxyReport, RootProxies},
+        root::ROOTS_MAX,
+        rotation::{RootProgress, RotationProgress, TaintedRoot},
+    },
     time::Timestamp,
 };
 

@@ -3,10 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
-    ca_config::LeafLifetimes,
     federation::{IstioAnchors, RotationSettings},
     id::KeyId,
-    mesh::LinkerdAnchors,
+    roots::{ca_config::LeafLifetimes, mesh::LinkerdAnchors},
     time::Timestamp,
 };
 

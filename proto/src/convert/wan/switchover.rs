@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     id::Revision,
-    switchover::{Switchover, SwitchoverId, SwitchoverPhase, SwitchoverReport},
+    recovery::switchover::{Switchover, SwitchoverId, SwitchoverPhase, SwitchoverReport},
     time::Timestamp,
 };
 

@@ -1,13 +1,15 @@
 //! Conversions for the replicated table of revoked leaves and tombstones.
 
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     federation::{Change, Page},
     id::{Digest, Revision},
-    issuer::IssuerReference,
-    revocation::Revocation,
+    issuance::issuer::IssuerReference,
+    revocation::{
+        Revocation,
+        tombstone::{Tombstone, Withdrawn},
+    },
     time::Timestamp,
-    tombstone::{Tombstone, Withdrawn},
 };
 
 use super::{

@@ -3,8 +3,8 @@
 
 use carrack_authority::{
     id::{NodeId, Revision},
+    issuance::trust::{BundleEndpoint, BundleProfile, FederatedBundle, JwtKey},
     time::Timestamp,
-    trust::{BundleEndpoint, BundleProfile, FederatedBundle, JwtKey},
 };
 
 use super::{MalformedMessage, der_to_wire, malformed_field, name_from_wire, public_key_from_wire};

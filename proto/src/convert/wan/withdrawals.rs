@@ -1,10 +1,12 @@
 //! Conversions for the replicated table of revoked issuers, roots, servers and datacenters.
 
 use carrack_authority::{
-    exposure::{CrossSignature, IssuerSummary, RemovalDecision, RemovedDatacenter, RevokedServer, Withdrawals},
     federation::Change,
     id::{KeyId, NodeId, Revision},
     key::Der,
+    revocation::exposure::{
+        CrossSignature, IssuerSummary, RemovalDecision, RemovedDatacenter, RevokedServer, Withdrawals,
+    },
     time::Timestamp,
 };
 

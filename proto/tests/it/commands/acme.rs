@@ -2,9 +2,9 @@
 
 use carrack_authority::{
     Command,
-    acme::*,
+    access::acme::*,
     id::{Digest, NodeId, Revision, Serial},
-    root::SealedKey,
+    roots::root::SealedKey,
     state::StateRecord,
     time::Timestamp,
 };

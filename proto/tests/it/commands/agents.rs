@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
-    agent::{Acknowledgement, Agent, AgentToken, LaggingAgents},
+    cluster::agent::{Acknowledgement, Agent, AgentToken, LaggingAgents},
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision, Serial},
     revocation::{Revocation, RevokedIssuer},

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command,
-    acl::{
+    access::acl::{
         Token,
         annotations::{AclObject, AnnotatedObject, Annotations, TemplatedPolicy, WrittenForm},
         secrets::{EncryptedSecret, TokenSecretKey},

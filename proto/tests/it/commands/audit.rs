@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, Entry,
-    acl::{AccessorId, Token},
+    access::acl::{AccessorId, Token},
     audit::{Actor, LoginIdentity, Origin},
     id::RequestId,
     levels::AUDIT,

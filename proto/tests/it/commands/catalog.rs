@@ -10,7 +10,7 @@ use carrack_authority::{
     },
     id::{Digest, Revision},
     levels::CATALOG,
-    restore::{RestoreChange, RestoreChunk},
+    recovery::restore::{RestoreChange, RestoreChunk},
     spiffe::Name,
     state::StateRecord,
     time::Timestamp,

@@ -6,8 +6,8 @@ use carrack_authority::{
     Command,
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::Revision,
-    restore::{RestoreChange, RestoreChunk},
-    service_names::{AssignedNames, NameAssignment},
+    issuance::service_names::{AssignedNames, NameAssignment},
+    recovery::restore::{RestoreChange, RestoreChunk},
     state::StateRecord,
     time::Timestamp,
 };

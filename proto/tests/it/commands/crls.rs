@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
-    crl::{
+    id::{KeyId, Revision, Serial},
+    revocation::crl::{
         Crl, CrlCommand, CrlDelivery, CrlRecord, CrlReport, CrlStateRecord, DatacenterCrlReport,
         subscriber::{Subscriber, SubscriberId},
     },
-    id::{KeyId, Revision, Serial},
     state::StateRecord,
     time::Timestamp,
 };

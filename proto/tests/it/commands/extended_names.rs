@@ -4,10 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command,
-    acme::{AcmeCommand, AcmeExtension, AcmeRecord, OrderExtension},
-    ca_config::{CaConfig, CaSettings, LeafLifetimes},
+    access::acme::{AcmeCommand, AcmeExtension, AcmeRecord, OrderExtension},
     id::Revision,
-    service_names::NameAssignment,
+    issuance::service_names::NameAssignment,
+    roots::ca_config::{CaConfig, CaSettings, LeafLifetimes},
     state::StateRecord,
     time::Timestamp,
     x509::leaf_name::LeafName,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command,
+    access::import::{ImportChange, ImportKey, ImportStatus, ImportStep, Migration},
     id::KeyId,
-    import::{ImportChange, ImportKey, ImportStatus, ImportStep, Migration},
     state::StateRecord,
     time::Timestamp,
 };

@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     Command, WatchKey,
-    federation::{Change, Cursor, Page, ReplicationUpdate, Table},
-    id::Revision,
-    intention::{
+    access::intention::{
         Action, DestinationKey, Effect, Intention, IntentionKey, Party, Pattern, Permission,
         permission::{ClaimTest, HeaderTest, JwtProvider, JwtRequirement, Method, PathTest, ValueTest},
     },
+    federation::{Change, Cursor, Page, ReplicationUpdate, Table},
+    id::Revision,
     state::StateRecord,
     time::Timestamp,
 };

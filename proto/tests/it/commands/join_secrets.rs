@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command,
+    cluster::{
+        join_secret::{JoinSecrets, Retirement},
+        member::{Addresses, AdmitServer},
+    },
     id::{Digest, FeatureLevel, StoreId},
-    join_secret::{JoinSecrets, Retirement},
-    member::{Addresses, AdmitServer},
     state::StateRecord,
 };
 

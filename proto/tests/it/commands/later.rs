@@ -4,26 +4,32 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command,
-    acl::{AccessorId, Namespace, NodeIdentity, PolicyId, Role, RoleId, ServiceIdentity, namespace::Deletion},
-    ca_config::WrittenCaConfig,
-    clock::{ClusterClock, TimeJump},
-    compromise::CompromisedServer,
-    external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
+    access::{
+        acl::{AccessorId, Namespace, NodeIdentity, PolicyId, Role, RoleId, ServiceIdentity, namespace::Deletion},
+        intention::{IntentionKey, Party},
+        login::{AuthMethod, BindKind, BindingRule, NamespaceRule},
+        traffic::{Flow, TrafficObservation},
+    },
+    cluster::clock::{ClusterClock, TimeJump},
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
-    intention::{IntentionKey, Party},
+    issuance::{
+        service_names::ServiceNames,
+        trust::{BundleEndpoint, BundleProfile, BundleVersion, FederatedBundle, JwtKey},
+    },
     key::{KeyKind, PublicKey},
     levels::readers::Reader,
-    login::{AuthMethod, BindKind, BindingRule, NamespaceRule},
-    partners::{BundleHost, PartnerPolling},
-    restore::{RestoreChange, RestoreChunk, StagedChunk},
-    rotation::RotationControl,
-    service_names::ServiceNames,
+    recovery::restore::{RestoreChange, RestoreChunk, StagedChunk},
+    revocation::compromise::CompromisedServer,
+    roots::{
+        ca_config::WrittenCaConfig,
+        external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
+        partners::{BundleHost, PartnerPolling},
+        rotation::RotationControl,
+    },
     spiffe::Name,
     state::StateRecord,
     time::Timestamp,
-    traffic::{Flow, TrafficObservation},
-    trust::{BundleEndpoint, BundleProfile, BundleVersion, FederatedBundle, JwtKey},
 };
 use uuid::Uuid;
 

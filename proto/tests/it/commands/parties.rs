@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command,
-    acl::AccessorId,
-    crl::{
+    access::acl::AccessorId,
+    id::{KeyId, NodeId, Revision},
+    revocation::crl::{
         CrlCommand, CrlStateRecord,
         subscriber::{Subscriber, SubscriberId},
     },
-    id::{KeyId, NodeId, Revision},
-    party::{
+    roots::party::{
         KeyRemoval, LoadedTrust, PartyCommand, PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport,
         ProgramToken,
     },

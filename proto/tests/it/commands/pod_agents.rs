@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command,
-    acl::AccessorId,
-    agent::{AgentToken, ProvenPod},
+    access::{acl::AccessorId, login::NewLogin},
+    cluster::agent::{AgentToken, ProvenPod},
     id::{Digest, Revision},
-    login::NewLogin,
     state::StateRecord,
     time::Timestamp,
 };

@@ -2,10 +2,9 @@
 
 use carrack_authority::{
     Command,
-    acl::AccessorId,
+    access::{acl::AccessorId, login::PodBundle},
     id::{KeyId, Revision, Serial},
     issuance::{Grant, HolderId, ServedPod, ServiceAccount},
-    login::PodBundle,
     spiffe::SpiffePath,
     state::StateRecord,
 };

@@ -7,10 +7,12 @@ use carrack_authority::{
     federation::{CaTable, Change, Cursor, EmergencyControls, ReplicationUpdate, Table},
     id::{KeyId, Revision},
     key::KeyKind,
-    root::CrossCert,
-    rotation::{
-        Fence, LastRotation, PendingActivation, ReportedProgress, RootProgress, RootSource, Rotation, RotationCause,
-        RotationControl, RotationEnd, RotationProgress, RotationRequest, TaintedRoot,
+    roots::{
+        root::CrossCert,
+        rotation::{
+            Fence, LastRotation, PendingActivation, ReportedProgress, RootProgress, RootSource, Rotation,
+            RotationCause, RotationControl, RotationEnd, RotationProgress, RotationRequest, TaintedRoot,
+        },
     },
     state::StateRecord,
     time::Timestamp,

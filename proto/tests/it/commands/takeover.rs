@@ -4,20 +4,24 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command,
-    acl::AccessorId,
-    exposure::RevokedServer,
-    external_ca::{CredentialHistory, CredentialVersion},
+    access::acl::AccessorId,
     federation::{
         AdmitDatacenter, CaTable, Change, Cursor, EmergencyControls, IstioAnchors, Page, ReplicationUpdate,
         RotationSettings, Table,
     },
     id::{Digest, KeyId, NodeId, Revision},
-    mesh::LinkerdAnchors,
-    promotion::PromotionLimit,
-    rotation::RotationCause,
+    recovery::{
+        promotion::PromotionLimit,
+        switchover::{Switchover, SwitchoverCommand, SwitchoverId, SwitchoverPhase},
+        takeover::{GenerationCertificate, HandbackPart, LostServers, ReplicaPosition, Takeover},
+    },
+    revocation::exposure::RevokedServer,
+    roots::{
+        external_ca::{CredentialHistory, CredentialVersion},
+        mesh::LinkerdAnchors,
+        rotation::RotationCause,
+    },
     state::StateRecord,
-    switchover::{Switchover, SwitchoverCommand, SwitchoverId, SwitchoverPhase},
-    takeover::{GenerationCertificate, HandbackPart, LostServers, ReplicaPosition, Takeover},
     time::Timestamp,
 };
 use uuid::Uuid;

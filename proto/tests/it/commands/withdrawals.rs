@@ -4,21 +4,27 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
-    acl::{AccessorId, PolicyId, RoleId},
-    agent::{AgentToken, ProvenNode},
-    exposure::{
-        CrossSignature, Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RevokedServer, RootWarning,
+    access::{
+        acl::{AccessorId, PolicyId, RoleId},
+        login::{Login, LoginGrant, NewLogin},
     },
+    cluster::agent::{AgentToken, ProvenNode},
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision, Serial},
-    issuer::IssuerReference,
-    login::{Login, LoginGrant, NewLogin},
-    mesh::{LinkerdAnchors, MeshConfirmation, MeshTrust, ProxyAnnouncement, ProxyCount, ProxyReport, RootProxies},
-    revocation::Revocation,
+    issuance::issuer::IssuerReference,
+    recovery::takeover::{HandbackPart, LostServers, ReplicaPosition, RootKeyLocation, Takeover},
+    revocation::{
+        Revocation,
+        exposure::{
+            CrossSignature, Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RevokedServer, RootWarning,
+        },
+        tombstone::{Tombstone, Withdrawn},
+    },
+    roots::mesh::{
+        LinkerdAnchors, MeshConfirmation, MeshTrust, ProxyAnnouncement, ProxyCount, ProxyReport, RootProxies,
+    },
     state::StateRecord,
-    takeover::{HandbackPart, LostServers, ReplicaPosition, RootKeyLocation, Takeover},
     time::Timestamp,
-    tombstone::{Tombstone, Withdrawn},
 };
 use uuid::Uuid;
 

@@ -7,31 +7,37 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command,
-    acl::{
-        AccessorId, Policy, PolicyId, Role, RoleId, Token,
-        policy::RULES_BYTES_MAX,
-        rules::{Access, RULES_MAX, Resource, Rule, Scope},
-        token::{ServiceIdentity, TOKEN_LINKS_MAX},
+    access::{
+        acl::{
+            AccessorId, Policy, PolicyId, Role, RoleId, Token,
+            policy::RULES_BYTES_MAX,
+            rules::{Access, RULES_MAX, Resource, Rule, Scope},
+            token::{ServiceIdentity, TOKEN_LINKS_MAX},
+        },
+        intention::{
+            Action, Effect, Intention, Party, Permission,
+            bounds::{INTENTION_BYTES_MAX, TEXT_BYTES_MAX},
+            permission::PathTest,
+        },
+        login::AuthMethod,
     },
     catalog::{FAILOVER_DATACENTERS_MAX, PreparedQuery, QUERIES_MAX, QueryId, QueryTarget},
-    crl::{Crl, CrlRecord, CrlStateRecord},
-    exposure::{CrossSignature, IssuerSummary, RemovalDecision, RemovedDatacenter},
+    cluster::member::ADDRESS_BYTES_MAX,
     federation::{
         self, Cursor, DATACENTERS_MAX, Datacenter, REMOTE_ISSUERS_MAX, RemoteIssuer, ReplicationUpdate,
         SERVER_ROOTS_BYTES_MAX, Table, TableUpdate, WAN_ADDRESSES_MAX,
     },
     id::{Digest, KeyId, NodeId, Revision, Serial},
-    intention::{
-        Action, Effect, Intention, Party, Permission,
-        bounds::{INTENTION_BYTES_MAX, TEXT_BYTES_MAX},
-        permission::PathTest,
-    },
-    issuer::{Issuer, IssuerPhase},
+    issuance::issuer::{Issuer, IssuerPhase},
     key::{CERTIFICATE_BYTES_MAX, Der, KeyKind},
-    login::AuthMethod,
-    member::ADDRESS_BYTES_MAX,
-    revocation::{REASON_BYTES_MAX, Revocation},
-    root::{Ca, CrossCert, NewRoot, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, SEALED_KEY_BYTES_MAX, SealedKey},
+    revocation::{
+        REASON_BYTES_MAX, Revocation,
+        crl::{Crl, CrlRecord, CrlStateRecord},
+        exposure::{CrossSignature, IssuerSummary, RemovalDecision, RemovedDatacenter},
+    },
+    roots::root::{
+        Ca, CrossCert, NewRoot, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, SEALED_KEY_BYTES_MAX, SealedKey,
+    },
     spiffe::{NAME_BYTES_MAX, Name},
     state::{Cluster, StateHead, StateRecord},
     time::Timestamp,

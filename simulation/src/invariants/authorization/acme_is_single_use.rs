@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carrack_authority::{Command, Outcome, acme::AcmeCommand, id::Serial};
+use carrack_authority::{Command, Outcome, access::acme::AcmeCommand, id::Serial};
 use uuid::Uuid;
 
 use crate::{

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use carrack_authority::{State, acl::AccessorId, id::Serial, time::Timestamp};
+use carrack_authority::{State, access::acl::AccessorId, id::Serial, time::Timestamp};
 
 use crate::{
     invariants::{

@@ -35,7 +35,7 @@ impl Invariant for NamespaceIsContained {
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{Command, acl::Token, id::Revision};
+    use carrack_authority::{Command, access::acl::Token, id::Revision};
 
     use super::*;
     use crate::invariants::testing::{InvariantFixture, applied};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_agent::issue_error::ISSUE_TIMEOUT;
 use carrack_authority::{
     Command, Outcome,
-    acl::{AccessorId, PolicyId, Role, RoleId, Token},
+    access::acl::{AccessorId, PolicyId, Role, RoleId, Token},
     federation::{Change, Page, Table},
     id::{Revision, Serial},
     issuance::{Grant, Issuance},

@@ -12,7 +12,7 @@ use carrack_authority::{
     issuance::Issuance,
     key::Der,
     levels::FIRST,
-    root::Ca,
+    roots::root::Ca,
     time::Timestamp,
     x509::CertificateFacts,
 };
@@ -210,9 +210,9 @@ mod tests {
     use carrack_authority::{
         federation::{Cursor, RemoteIssuer},
         id::{NodeId, Revision},
-        issuer::SignedIssuer,
+        issuance::issuer::SignedIssuer,
         key::KeyKind,
-        root::{NewRoot, Root, RootPhase},
+        roots::root::{NewRoot, Root, RootPhase},
     };
 
     use super::*;

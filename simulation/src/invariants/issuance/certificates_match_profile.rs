@@ -10,7 +10,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{Digest, KeyId},
     key::Der,
-    root::Root,
+    roots::root::Root,
     time::Timestamp,
     x509::{
         CertificateFacts,
@@ -247,7 +247,7 @@ fn violation(text: String) -> CheckResult {
 mod tests {
     use std::{ops::Range, sync::Arc};
 
-    use carrack_authority::{key::KeyKind, root::RootPhase, state::StateRecord};
+    use carrack_authority::{key::KeyKind, roots::root::RootPhase, state::StateRecord};
     use carrack_base::keys::secret::KeyFactory;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, SanType};
 

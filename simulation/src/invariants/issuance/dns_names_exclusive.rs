@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     Command, Outcome, State,
     id::Digest,
-    issuance::Issuance,
-    service_names::NameAssignment,
+    issuance::{Issuance, service_names::NameAssignment},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
     x509::{CertificateFacts, common_name, leaf_name::LeafName},

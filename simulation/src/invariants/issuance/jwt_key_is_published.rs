@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carrack_authority::{Command, WatchKey, id::KeyId, spiffe::Name, time::Timestamp, trust::JwtKey};
+use carrack_authority::{Command, WatchKey, id::KeyId, issuance::trust::JwtKey, spiffe::Name, time::Timestamp};
 
 use crate::{
     coverage::CoveragePoint,

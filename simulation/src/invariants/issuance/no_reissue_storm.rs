@@ -10,7 +10,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, NodeId, Serial},
     issuance::{Holder, HolderId, Issuance},
-    root::RootPhase,
+    roots::root::RootPhase,
     spiffe::Name,
     time::Timestamp,
 };

@@ -75,7 +75,7 @@ async fn poll(since: &str, mut check: impl AsyncFnMut() -> Result<(), String>) -
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{id::KeyId, root::RootPhase, state::StateRecord};
+    use carrack_authority::{id::KeyId, roots::root::RootPhase, state::StateRecord};
 
     use super::*;
     use crate::invariants::testing::{

@@ -89,7 +89,7 @@ fn derived_from(command: &Command) -> Option<(Revision, RevisionReader)> {
 mod tests {
     use carrack_authority::{
         id::{KeyId, NodeId},
-        root::RootPhase,
+        roots::root::RootPhase,
     };
 
     use super::*;

@@ -9,7 +9,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, NodeId},
     levels::COMPROMISE,
-    root::RootPhase,
+    roots::root::RootPhase,
 };
 
 use crate::{
@@ -76,7 +76,9 @@ fn keys_in_use(state: &State) -> BTreeSet<KeyId> {
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{id::Revision, rotation::TaintedRoot, spiffe::Name, state::StateRecord, time::Timestamp};
+    use carrack_authority::{
+        id::Revision, roots::rotation::TaintedRoot, spiffe::Name, state::StateRecord, time::Timestamp,
+    };
 
     use super::*;
     use crate::invariants::testing::{

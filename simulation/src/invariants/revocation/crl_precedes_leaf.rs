@@ -14,10 +14,9 @@ use std::time::Duration;
 use carrack_authority::{
     State,
     id::NodeId,
-    issuer::{Issuer, IssuerPhase},
-    party::PartyId,
+    issuance::issuer::{Issuer, IssuerPhase},
     plan::renew::issuer_renewal_time,
-    root::Root,
+    roots::{party::PartyId, root::Root},
     spiffe::Name,
     time::Timestamp,
 };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{Command, Outcome, State, id::KeyId, levels::BANNED_ROOT_KEYS, root::RootPhase};
+use carrack_authority::{Command, Outcome, State, id::KeyId, levels::BANNED_ROOT_KEYS, roots::root::RootPhase};
 
 use crate::{
     invariants::{Invariant, InvariantContext, observations::AppliedEntry},

@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, Outcome, WatchKey,
     federation::Change,
     id::KeyId,
-    root::{Ca, Root, RootPhase},
+    roots::root::{Ca, Root, RootPhase},
 };
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};

@@ -4,7 +4,12 @@
 
 use std::time::Duration;
 
-use carrack_authority::{State, id::KeyId, root::RootPhase, rotation::RotationCause, time::Timestamp};
+use carrack_authority::{
+    State,
+    id::KeyId,
+    roots::{root::RootPhase, rotation::RotationCause},
+    time::Timestamp,
+};
 
 use crate::{
     coverage::CoveragePoint,
@@ -94,7 +99,7 @@ fn is_exempt(state: &State, wait: Duration) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use carrack_authority::{Entry, id::Revision, rotation::Rotation, state::StateRecord};
+    use carrack_authority::{Entry, id::Revision, roots::rotation::Rotation, state::StateRecord};
 
     use super::*;
     use crate::{

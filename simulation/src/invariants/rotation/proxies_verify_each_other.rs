@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use carrack_authority::{key::Der, mesh::MeshKind, time::Timestamp};
+use carrack_authority::{key::Der, roots::mesh::MeshKind, time::Timestamp};
 use tokio::time::sleep;
 
 use crate::{invariants::rotation::every_live_leaf_verifies::verify_twice, world::shared::RunContext};

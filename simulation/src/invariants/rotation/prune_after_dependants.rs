@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, Serial},
-    issuer::IssuerPhase,
+    issuance::issuer::IssuerPhase,
     time::Timestamp,
     x509::CertificateFacts,
 };
@@ -123,7 +123,7 @@ fn find_unexpired_leaf(
 mod tests {
     use carrack_authority::{
         id::Revision,
-        root::RootPhase::{Active, Retired},
+        roots::root::RootPhase::{Active, Retired},
     };
 
     use super::*;

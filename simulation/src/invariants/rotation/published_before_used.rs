@@ -4,7 +4,7 @@
 //!
 //! An emergency needs no acknowledgement. The connected agents must then have the root, unless 30 s have passed.
 
-use carrack_authority::root::Root;
+use carrack_authority::roots::root::Root;
 
 use crate::invariants::{
     Invariant, InvariantContext,
@@ -77,9 +77,9 @@ fn check_connected_agents(context: &InvariantContext<'_>, applied: &AppliedEntry
 mod tests {
     use carrack_authority::{
         Command, Outcome,
-        agent::{Acknowledgement, LaggingAgents},
+        cluster::agent::{Acknowledgement, LaggingAgents},
         id::{KeyId, Revision},
-        root::RootPhase,
+        roots::root::RootPhase,
         state::StateRecord,
         time::Timestamp,
     };

@@ -6,7 +6,7 @@
 use carrack_authority::{
     Command, Outcome, State,
     id::KeyId,
-    rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
+    roots::rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
 };
 
 use crate::{

@@ -8,7 +8,7 @@ use carrack_authority::{
     WatchKey,
     id::NodeId,
     plan::seal::sealed_records,
-    root::{Ca, SealedKey},
+    roots::root::{Ca, SealedKey},
 };
 
 use crate::invariants::{Invariant, InvariantContext, view::ServerView};

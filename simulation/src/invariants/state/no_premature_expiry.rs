@@ -57,7 +57,7 @@ fn count_records(state: &State) -> (usize, usize) {
 mod tests {
     use std::sync::Arc;
 
-    use carrack_authority::{Entry, Outcome, id::KeyId, root::RootPhase, state::StateRecord, time::Timestamp};
+    use carrack_authority::{Entry, Outcome, id::KeyId, roots::root::RootPhase, state::StateRecord, time::Timestamp};
 
     use super::*;
     use crate::{

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carrack_authority::{Entry, State, WatchKey, intention::Party};
+use carrack_authority::{Entry, State, WatchKey, access::intention::Party};
 
 use crate::invariants::{
     Invariant, InvariantContext,

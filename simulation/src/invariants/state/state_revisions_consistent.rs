@@ -2,7 +2,7 @@
 //! equals the index of the last applied entry. No table has a later revision than that entry, and no table's revision
 //! decreases. Source: the "state machine keys" invariant of openraft's own simulation.
 
-use carrack_authority::{WatchKey, root::Ca};
+use carrack_authority::{WatchKey, roots::root::Ca};
 
 use crate::invariants::{
     Invariant, InvariantContext,

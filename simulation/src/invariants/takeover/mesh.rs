@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_agent::state_cache::CachedBundle;
-use carrack_authority::{State, id::KeyId, key::Der, rotation::RotationCause, x509::CertificateFacts};
+use carrack_authority::{State, id::KeyId, key::Der, roots::rotation::RotationCause, x509::CertificateFacts};
 
 use super::{Subject, has_activated};
 use crate::{

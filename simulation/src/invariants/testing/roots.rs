@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use carrack_authority::{
     State,
+    cluster::member::{Addresses, Member},
     id::{FeatureLevel, KeyId, NodeId, Revision, StoreId},
-    issuer::{Issuer, IssuerPhase},
+    issuance::issuer::{Issuer, IssuerPhase},
     key::{Der, KeyKind},
-    member::{Addresses, Member},
-    root::{Ca, NewRoot, Root, RootPhase},
+    roots::root::{Ca, NewRoot, Root, RootPhase},
     spiffe::Name,
     state::{Cluster, StateRecord},
     time::Timestamp,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{State, rotation::RotationCause, time::Timestamp};
+use carrack_authority::{State, roots::rotation::RotationCause, time::Timestamp};
 
 /// The documented 30 s for each step, less the error of a server's estimate of cluster time.
 pub(crate) const EMERGENCY_WAIT: Duration = Duration::from_secs(29);

@@ -2,7 +2,7 @@
 //! primary's trust bundle, enforce the current intentions, and hold certificates with more than a third of their
 //! lifetime left.
 
-use carrack_authority::{State, root::RootPhase, time::Timestamp};
+use carrack_authority::{State, roots::root::RootPhase, time::Timestamp};
 use tokio::time::sleep;
 
 use super::{AgentWorker, leaves};

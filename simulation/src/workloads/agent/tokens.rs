@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::acl::AccessorId;
+use carrack_authority::access::acl::AccessorId;
 use rand::RngExt;
 use serde_json::json;
 use tokio::time::sleep;

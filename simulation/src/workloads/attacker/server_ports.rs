@@ -5,7 +5,7 @@ use std::{error::Error as _, sync::Arc};
 
 use carrack_authority::{
     id::Serial,
-    root::Root,
+    roots::root::Root,
     x509::{
         CertificateAuthority, ServerId, VerifiedServerCsr,
         server::{ServerProfile, ServerRootProfile, create_server_root, sign_server_cert},

@@ -12,10 +12,10 @@ use std::{
 use carrack_authority::{
     Command, Outcome, State, WatchKey,
     id::{KeyId, NodeId, Serial},
+    issuance::leaf::{LeafIssuer, LeafProfile},
     key::Der,
-    leaf::{LeafIssuer, LeafProfile},
     levels,
-    root::Ca,
+    roots::root::Ca,
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::{

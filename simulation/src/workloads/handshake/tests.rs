@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     id::Serial,
-    leaf::{LeafIssuer, LeafProfile},
+    issuance::leaf::{LeafIssuer, LeafProfile},
     spiffe::{Identity, Name},
     x509::{
         RequestedName, SignedCertificate,

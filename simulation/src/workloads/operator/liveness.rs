@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{State, federation::Table, issuer::IssuerPhase, time::Timestamp, x509::pem};
+use carrack_authority::{State, federation::Table, issuance::issuer::IssuerPhase, time::Timestamp, x509::pem};
 use serde_json::json;
 use tokio::time::sleep;
 

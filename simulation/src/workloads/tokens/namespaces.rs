@@ -1,7 +1,7 @@
 //! Tests two namespaces that each have a service named `web`. Neither may get certificates for the other's service, and
 //! no certificate may be issued in a deleted namespace. `no_issue_after_delete` checks both rules.
 
-use carrack_authority::acl::AccessorId;
+use carrack_authority::access::acl::AccessorId;
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;

@@ -1,8 +1,8 @@
 //! Sends CRLs to the agents that request them, and records the progress of their subscribers.
 
 use carrack_authority::{
-    crl::subscriber::{Subscriber, SubscriberId},
     id::Revision,
+    revocation::crl::subscriber::{Subscriber, SubscriberId},
     time::Timestamp,
 };
 use carrack_proto::{

@@ -8,9 +8,9 @@ use std::{
 };
 
 use carrack_authority::{
-    acl::token::secret_digest,
-    agent::Agent,
+    access::acl::token::secret_digest,
     catalog::{INSTANCES_PER_AGENT_MAX, is_usable_address},
+    cluster::agent::Agent,
     id::{Digest, Revision},
     levels::CATALOG,
 };

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     State,
-    agent::{Agent, ProvenPod},
-    crl::subscriber::SubscriberId,
+    access::traffic::TrafficObservation,
+    cluster::agent::{Agent, ProvenPod},
     issuance::Grant,
+    revocation::crl::subscriber::SubscriberId,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
-    traffic::TrafficObservation,
 };
 use carrack_proto::agent::InstancePage;
 use carrack_server::{

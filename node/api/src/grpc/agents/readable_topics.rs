@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, Authorizer},
+    access::{
+        acl::{AccessorId, Authorizer},
+        intention::Party,
+    },
     catalog::may_discover,
     id::Digest,
-    intention::Party,
     spiffe::Name,
     time::Timestamp,
 };

@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 
 use async_stream::stream;
 use carrack_authority::{
-    acl::token::secret_digest,
-    agent::{Agent, ProvenPod},
+    access::acl::token::secret_digest,
+    cluster::agent::{Agent, ProvenPod},
     id::{Digest, FeatureLevel, Revision},
     levels::{CATALOG, HEARTBEAT_TIME, LIST_DELTAS, LOADED_TRUST},
     spiffe::Name,

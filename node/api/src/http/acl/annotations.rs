@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command,
-    acl::annotations::{AnnotatedObject, Annotations},
+    access::acl::annotations::{AnnotatedObject, Annotations},
     id::Revision,
     levels::ANNOTATIONS,
     spiffe::DEFAULT_NAMESPACE,

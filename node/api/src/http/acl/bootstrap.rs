@@ -3,9 +3,9 @@
 
 use carrack_authority::{
     Command, Rejection,
-    acl::{AccessorId, Token},
+    access::acl::{AccessorId, Token},
     id::Revision,
-    redacted::Redacted,
+    text::redacted::Redacted,
 };
 use carrack_base::{
     data_directory::{BOOTSTRAP_RESET, DataDirectoryError},

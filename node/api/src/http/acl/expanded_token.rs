@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     State,
-    acl::{PolicyId, RoleId, Token},
+    access::acl::{PolicyId, RoleId, Token},
     spiffe::Name,
 };
 use carrack_client::acl::TokenExpansion;

@@ -1,7 +1,7 @@
 //! Checks a batch of permissions for the caller's token without performing any action. Consul's web UI and scripts use
 //! this route.
 
-use carrack_authority::{acl::rules::Resource, redacted::Redacted, spiffe::Name};
+use carrack_authority::{access::acl::rules::Resource, spiffe::Name, text::redacted::Redacted};
 use carrack_client::acl::{PermissionCheck, PermissionCheckResult};
 use carrack_server::service::acl::links::namespace;
 

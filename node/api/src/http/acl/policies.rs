@@ -2,14 +2,13 @@
 
 use carrack_authority::{
     Command, Rejection, WatchKey,
-    acl::{
+    access::acl::{
         Policy, PolicyId, annotations::AclObject, built_in::global_management, namespace::split,
         policy::GLOBAL_READ_ONLY,
     },
     id::Revision,
-    redacted::Redacted,
     spiffe::Name,
-    stable_text::ACL_NOT_FOUND,
+    text::{redacted::Redacted, stable_text::ACL_NOT_FOUND},
 };
 use carrack_client::acl::{PolicyEntry, PolicyRequest};
 use carrack_server::service::{

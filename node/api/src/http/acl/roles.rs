@@ -2,15 +2,14 @@
 
 use carrack_authority::{
     Command, Rejection, WatchKey,
-    acl::{
+    access::acl::{
         PolicyId, Role, RoleId,
         annotations::{AclObject, WrittenForm},
         namespace::split,
     },
     id::Revision,
     levels::ROLES,
-    redacted::Redacted,
-    stable_text::ACL_NOT_FOUND,
+    text::{redacted::Redacted, stable_text::ACL_NOT_FOUND},
 };
 use carrack_client::acl::{RoleEntry, RoleRequest};
 use carrack_server::service::{

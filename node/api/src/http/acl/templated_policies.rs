@@ -4,10 +4,10 @@
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use carrack_authority::{
-    acl::{Policy, PolicyId, parse_rules},
+    access::acl::{Policy, PolicyId, parse_rules},
     id::Revision,
-    redacted::Redacted,
     spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_client::acl::{PolicyEntry, PolicyTemplate, TemplateVariables};
 use carrack_server::service::acl::{entries::policy_entry, links::non_empty};

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, State,
-    acl::{Token, annotations::AclObjectId, secrets::TokenSecretKey, token::secret_digest},
+    access::acl::{Token, annotations::AclObjectId, secrets::TokenSecretKey, token::secret_digest},
     levels::ANNOTATIONS,
 };
 use carrack_base::keys::token_secrets::{KEY_BYTES, TokenCipherError};

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use axum::body::Bytes;
 use carrack_authority::{
     Command, Rejection, WatchKey,
-    acl::{
+    access::acl::{
         AccessorId, RoleId, Token,
         annotations::{AclObject, AclObjectId, AnnotatedObject, Annotations, WrittenForm},
         token::secret_digest,
@@ -13,7 +13,7 @@ use carrack_authority::{
     id::Revision,
     levels::PERMISSIONS,
     spiffe::DEFAULT_NAMESPACE,
-    stable_text::ACL_NOT_FOUND,
+    text::stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
 use carrack_client::acl::{CloneTokenRequest, TokenDetails, TokenEntry, TokenRequest};

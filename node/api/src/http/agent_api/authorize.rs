@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::response::Response;
 use carrack_agent::state_cache::CacheLookupError;
 use carrack_authority::{
+    access::intention::{AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, authorize},
     id::{Revision, Serial},
-    intention::{AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, authorize},
     revocation::Revocation,
     time::Timestamp,
 };

@@ -1,7 +1,7 @@
 //! Serves leaf certificates with their private keys. The agent generates the keys, and they never leave this host.
 
 use axum::response::Response;
-use carrack_authority::{acl::AccessorId, spiffe::Name};
+use carrack_authority::{access::acl::AccessorId, spiffe::Name};
 use tokio::time::Instant;
 
 use super::AgentRequestContext;

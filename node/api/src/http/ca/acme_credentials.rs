@@ -1,6 +1,6 @@
 //! Handlers that list, create and delete ACME credentials. They need the same permissions as the credentials' tokens.
 
-use carrack_authority::{Command, acl::AccessorId};
+use carrack_authority::{Command, access::acl::AccessorId};
 use carrack_client::acme::{AcmeCredentialEntry, AcmeCredentialRequest, NewAcmeCredential};
 use carrack_server::service::{acme, parse_id, parse_namespace, parse_service};
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, WatchKey,
-    crl::{
+    id::Revision,
+    levels::CRLS,
+    plan::crl::gap,
+    revocation::crl::{
         Crl, CrlCommand,
         subscriber::{Subscriber, SubscriberId},
     },
-    id::Revision,
-    levels::CRLS,
-    party::ProgramToken,
-    plan::crl::gap,
+    roots::party::ProgramToken,
     time::Timestamp,
     x509::pem,
 };

@@ -3,7 +3,7 @@
 use carrack_authority::{
     Command, WatchKey,
     id::KeyId,
-    trust::{JwtKey, can_sign_jwts},
+    issuance::trust::{JwtKey, can_sign_jwts},
 };
 use carrack_base::{
     jwt::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, jwk},

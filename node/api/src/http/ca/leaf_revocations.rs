@@ -8,7 +8,7 @@ use axum::{
     http::{Request, StatusCode},
     response::Response,
 };
-use carrack_authority::{acl::AccessorId, spiffe::Name, time::Timestamp};
+use carrack_authority::{access::acl::AccessorId, spiffe::Name, time::Timestamp};
 use carrack_base::log;
 use carrack_client::ca::{BulkRevocationRequest, LeafRevocationRequest, LeafRevocations, UnreachedDatacenter};
 use carrack_server::{

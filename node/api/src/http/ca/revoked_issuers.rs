@@ -1,7 +1,9 @@
 //! Handlers that list, revoke and withdraw issuers of any datacenter. Such an issuer can no longer sign, and its leaves
 //! are rejected.
 
-use carrack_authority::{Command, WatchKey, issuer::IssuerReference, revocation::RevokedIssuer, time::Timestamp};
+use carrack_authority::{
+    Command, WatchKey, issuance::issuer::IssuerReference, revocation::RevokedIssuer, time::Timestamp,
+};
 use carrack_base::log;
 use carrack_client::ca::{
     IssuerRevocationRequest, IssuerWithdrawalRequest, IssuerWithdrawalResponse, RevokedIssuerEntry,

@@ -3,7 +3,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
-    root::NewRoot,
+    roots::root::NewRoot,
     x509::{CertificateFacts, pem},
 };
 use carrack_base::log;

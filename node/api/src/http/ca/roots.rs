@@ -3,7 +3,7 @@
 use axum::body::Body;
 use carrack_authority::{
     State, WatchKey,
-    root::{Ca, Root, RootPhase},
+    roots::root::{Ca, Root, RootPhase},
     x509::{CertificateFacts, pem},
 };
 use carrack_client::ca::{RootEntry, RootsResponse};

@@ -5,9 +5,9 @@ use std::time::Duration;
 use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
+    issuance::trust::{BundleEndpoint, BundleProfile, FederatedBundle},
     spiffe::{SpiffeUri, TrustDomain},
     time::Timestamp,
-    trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
 use carrack_base::{jwt::document, log};
 use carrack_client::ca::{BundleRequest, FederatedBundleEntry};

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::acl::AccessorId;
+use carrack_authority::access::acl::AccessorId;
 use tokio::{
     sync::{self, OwnedSemaphorePermit, Semaphore},
     task::yield_now,

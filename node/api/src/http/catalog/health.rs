@@ -1,6 +1,6 @@
 //! Consul's health routes, which list instances with their checks, or checks alone.
 
-use carrack_authority::{WatchKey, catalog::CheckStatus, redacted::Redacted};
+use carrack_authority::{WatchKey, catalog::CheckStatus, text::redacted::Redacted};
 use carrack_client::catalog::{HealthCheck, HealthEntry};
 use carrack_server::service::catalog::{Lookup, entries::node_check};
 

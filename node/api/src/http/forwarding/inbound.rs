@@ -7,7 +7,7 @@ use axum::{
     body::{Body, Bytes, to_bytes},
     http::{HeaderValue, Request, StatusCode, Uri, header},
 };
-use carrack_authority::{State, spiffe::Name, stable_text::PERMISSION_DENIED, x509::ServerId};
+use carrack_authority::{State, spiffe::Name, text::stable_text::PERMISSION_DENIED, x509::ServerId};
 use carrack_base::log;
 use carrack_server::{
     audit::trail::{RequestSource, new_request_id},

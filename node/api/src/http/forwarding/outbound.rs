@@ -10,7 +10,10 @@ use axum::{
     response::Response,
 };
 use carrack_authority::{
-    State, WatchKey, federation::Table, member::Member, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER,
+    State, WatchKey,
+    cluster::member::Member,
+    federation::Table,
+    text::{redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER},
 };
 use carrack_base::log;
 use carrack_server::{

@@ -9,7 +9,7 @@ use axum::{
     http::{Method, StatusCode},
     response::Response,
 };
-use carrack_authority::{State, acl::token::secret_digest, federation::Table, redacted::Redacted};
+use carrack_authority::{State, access::acl::token::secret_digest, federation::Table, text::redacted::Redacted};
 use carrack_base::{json_body, log};
 use carrack_server::{issuance::service::TOKEN_IS_STALE, service::acl::tokens::TokenDraft};
 

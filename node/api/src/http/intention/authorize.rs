@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
-    id::{KeyId, Serial},
-    intention::{
+    access::intention::{
         AuthorizationContext, ClientId, Connection, Party, PresentedCertificate, Request, authorize as decide,
     },
+    id::{KeyId, Serial},
     key::Der,
-    redacted::Redacted,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
+    text::redacted::Redacted,
     x509::{CertificateFacts, pem},
 };
 use carrack_base::jwt::document;

@@ -3,8 +3,8 @@
 
 use carrack_authority::{
     Command, Rejection, State, WatchKey,
+    access::intention::{EntryDraft, Party},
     id::Revision,
-    intention::{EntryDraft, Party},
 };
 use carrack_base::json_body;
 use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};

@@ -1,7 +1,7 @@
 //! Parses the source and destination of an intention from query parameters and paths.
 
 use carrack_authority::{
-    intention::{Party, parse_party_param, parse_source_param},
+    access::intention::{Party, parse_party_param, parse_source_param},
     spiffe::Name,
 };
 

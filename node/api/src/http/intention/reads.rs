@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     State, WatchKey,
-    intention::{
+    access::intention::{
         Decider, Decision, DefaultPolicy, Intention, OWN_FULL_ID, Party, Request, Source, claims::VerifiedClaims,
         decide, not_federated, parse_service_param,
     },
-    redacted::Redacted,
     spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_client::intention::{CheckResponse, ExplainResponse, IntentionEntry};
 use carrack_server::service::{intention::entries::intention_entry, parse_id};

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use carrack_authority::{
     State, WatchKey,
-    intention::{ClientId, Decider, DefaultPolicy, decide},
+    access::{
+        intention::{ClientId, Decider, DefaultPolicy, decide},
+        traffic::Flow,
+    },
     spiffe::TrustDomain,
-    traffic::Flow,
 };
 use carrack_client::intention::TrafficEdge;
 

@@ -3,8 +3,8 @@
 
 use carrack_authority::{
     Command, Rejection, State,
+    access::intention::{Intention, Party},
     id::Revision,
-    intention::{Intention, Party},
 };
 use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
 use carrack_server::service::{

@@ -1,8 +1,11 @@
 //! Consul-compatible handlers that create, read, update and delete auth methods.
 
 use carrack_authority::{
-    Command, State, WatchKey, acl::annotations::AclObject, levels::LOGINS, login::AuthMethod,
-    spiffe::DEFAULT_NAMESPACE, stable_text::ACL_NOT_FOUND,
+    Command, State, WatchKey,
+    access::{acl::annotations::AclObject, login::AuthMethod},
+    levels::LOGINS,
+    spiffe::DEFAULT_NAMESPACE,
+    text::stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{AuthMethodRequest, MethodEntry};
 use carrack_integrations::auth::kubernetes::KUBERNETES;

@@ -1,8 +1,11 @@
 //! Consul-compatible handlers that create, read, update and delete binding rules.
 
 use carrack_authority::{
-    Command, State, WatchKey, acl::annotations::AclObject, id::Revision, levels::LOGINS, login::BindingRule,
-    stable_text::ACL_NOT_FOUND,
+    Command, State, WatchKey,
+    access::{acl::annotations::AclObject, login::BindingRule},
+    id::Revision,
+    levels::LOGINS,
+    text::stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{BindingRuleRequest, RuleEntry};
 use carrack_server::service::{

@@ -6,8 +6,8 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{Digest, Revision},
     levels::readers::Reader,
-    redacted::Redacted,
     spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_client::cluster::{AgentEntry, JoinToken, JoinTokenRequest};
 use carrack_server::{
@@ -75,7 +75,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AgentEntry>> {
 }
 
 fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &str) -> Vec<AgentEntry> {
-    let entry = |agent: &std::sync::Arc<carrack_authority::agent::Agent>| {
+    let entry = |agent: &std::sync::Arc<carrack_authority::cluster::agent::Agent>| {
         let connection = connected.get(&agent.public_key);
         AgentEntry {
             node_name: agent.node.to_string(),

@@ -1,6 +1,6 @@
 //! `/v1/carrack/audit`: reads the audit log of any server in the datacenter. It needs no quorum.
 
-use carrack_authority::{levels::AUDIT_ACTORS, redacted::Redacted};
+use carrack_authority::{levels::AUDIT_ACTORS, text::redacted::Redacted};
 use carrack_client::audit::{AuditPage, AuditServers};
 use carrack_server::audit::{
     query::{self, Cursor, Filter, Page, Query},

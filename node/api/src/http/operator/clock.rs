@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    clock::{AHEAD_MIN, matches_recorded_skew},
+    cluster::clock::{AHEAD_MIN, matches_recorded_skew},
     id::NodeId,
     time::Timestamp,
 };

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use carrack_authority::{redacted::Redacted, time::Timestamp};
+use carrack_authority::{text::redacted::Redacted, time::Timestamp};
 use carrack_base::telemetry::{
     exposition::{self, MetricSample},
     metrics::Metrics,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use carrack_authority::{Command, WatchKey, id::NodeId, redacted::Redacted, spiffe::Name};
+use carrack_authority::{Command, WatchKey, id::NodeId, spiffe::Name, text::redacted::Redacted};
 use carrack_base::{grpc_client::failure_reason, log};
 use carrack_client::{
     cluster::{EmptyRequest, JoinToken, JoinTokenRequest, LeadershipTransfer},

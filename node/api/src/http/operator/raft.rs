@@ -1,6 +1,6 @@
 //! Consul-compatible handlers that report the Raft leader, the voters and the cluster members.
 
-use carrack_authority::{State, id::NodeId, member::Member};
+use carrack_authority::{State, cluster::member::Member, id::NodeId};
 use carrack_client::{
     cluster::{RaftConfiguration, RaftServer},
     node::GossipMember,

@@ -1,7 +1,7 @@
 //! Promotes a secondary after a disaster or in a switchover, and dismisses the lost servers of a takeover.
 
 use carrack_authority::{
-    Command, State, federation::Table, levels::PAUSED_PROMOTION, spiffe::Name, takeover::LostServers,
+    Command, State, federation::Table, levels::PAUSED_PROMOTION, recovery::takeover::LostServers, spiffe::Name,
 };
 use carrack_base::log;
 use carrack_client::{

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{acl::AccessorId, id::RequestId};
+use carrack_authority::{access::acl::AccessorId, id::RequestId};
 use carrack_client::cluster::{EmptyRequest, SignInLink, SignInRequest};
 use carrack_server::audit::trail::new_request_id;
 use tokio::time::Instant;

@@ -6,10 +6,12 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, Token, policy::GLOBAL_MANAGEMENT, resolve::Authorizer},
-    intention::Party,
-    redacted::Redacted,
+    access::{
+        acl::{AccessorId, Token, policy::GLOBAL_MANAGEMENT, resolve::Authorizer},
+        intention::Party,
+    },
     spiffe::Name,
+    text::redacted::Redacted,
     time::Timestamp,
 };
 use carrack_client::endpoints::AS_ADMINISTRATOR;

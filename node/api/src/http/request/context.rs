@@ -10,7 +10,11 @@ use std::{
 
 use axum::{body::Bytes, http::Method, response::Response};
 use carrack_authority::{
-    Command, Outcome, State, WatchKey, acl::Token, federation::Table, id::Revision, intention::Party, spiffe::Name,
+    Command, Outcome, State, WatchKey,
+    access::{acl::Token, intention::Party},
+    federation::Table,
+    id::Revision,
+    spiffe::Name,
     time::Timestamp,
 };
 use carrack_client::{Operation, warning::Warning};

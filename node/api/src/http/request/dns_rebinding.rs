@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 
 use axum::http::{HeaderMap, Method, Uri, header, uri::Authority};
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 
 use crate::http::error::HttpError;
 

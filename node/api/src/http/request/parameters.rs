@@ -9,7 +9,7 @@ use axum::{
     extract::Query,
     http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
 };
-use carrack_authority::{acl::token::secret_digest, id::Digest, redacted::Redacted, spiffe::Name};
+use carrack_authority::{access::acl::token::secret_digest, id::Digest, spiffe::Name, text::redacted::Redacted};
 use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
 use carrack_ports::Entropy;
 use carrack_server::{federation::forwarding::AttestedCaller, service::parse_uuid};

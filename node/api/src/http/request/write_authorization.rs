@@ -7,10 +7,12 @@
 
 use carrack_authority::{
     Command, State,
-    acl::{AccessorId, Role, Token},
-    acme::{AcmeCommand, AcmeExtension},
-    crl::CrlCommand,
+    access::{
+        acl::{AccessorId, Role, Token},
+        acme::{AcmeCommand, AcmeExtension},
+    },
     id::Revision,
+    revocation::crl::CrlCommand,
     spiffe::Name,
     time::Timestamp,
 };
@@ -190,7 +192,7 @@ fn nothing_to_delete(state: &State, what: &str) -> Result<Verdict, HttpError> {
 mod tests {
     use std::sync::Arc;
 
-    use carrack_authority::acl::PolicyId;
+    use carrack_authority::access::acl::PolicyId;
     use uuid::Uuid;
 
     use super::*;

@@ -3,7 +3,7 @@
 
 use carrack_authority::{
     key::Der,
-    root::Root,
+    roots::root::Root,
     x509::{CertificateError, CertificateFacts},
 };
 

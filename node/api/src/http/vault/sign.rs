@@ -7,8 +7,8 @@ use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     issuance::HolderId,
     key::{Der, KeyKind},
-    redacted::Redacted,
     spiffe::{Identity, SpiffeId},
+    text::redacted::Redacted,
     time::{Timestamp, format_go_duration},
     x509::{
         CertificateFacts, common_name,

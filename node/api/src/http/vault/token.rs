@@ -1,7 +1,7 @@
 //! The token routes that the Vault CLI uses to look up and revoke its own token.
 
 use axum::http::StatusCode;
-use carrack_authority::{State, acl::Token};
+use carrack_authority::{State, access::acl::Token};
 use carrack_client::{
     cluster::EmptyRequest,
     vault::{VaultResponse, VaultTokenLookup},

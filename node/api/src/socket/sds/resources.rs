@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use carrack_agent::leaf_source::CachedLeaf;
-use carrack_authority::{redacted::Redacted, spiffe, x509::pem::encode_certificates};
+use carrack_authority::{spiffe, text::redacted::Redacted, x509::pem::encode_certificates};
 use carrack_base::crl_subscriptions::CrlSet;
 use carrack_proto::{
     convert::envoy::pack_any,

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use carrack_authority::{
-    intention::{ClientId, DecisionBasis},
+    access::intention::{ClientId, DecisionBasis},
     plan::waits::{Detail, PartyKind, PartyList, WaitKind, WaitState},
     spiffe::Name,
 };

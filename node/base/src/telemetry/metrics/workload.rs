@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_authority::{
-    intention::{ClientId, DecisionBasis},
+    access::intention::{ClientId, DecisionBasis},
     spiffe::Name,
     time::Timestamp,
 };

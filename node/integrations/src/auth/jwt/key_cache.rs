@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{login::METHODS_MAX, stable_text::PLATFORM_KEYS};
+use carrack_authority::{access::login::METHODS_MAX, text::stable_text::PLATFORM_KEYS};
 use carrack_base::{
     jwt::token::{SignedToken, VerifiedPayload},
     log,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::redacted::Redacted;
+use carrack_authority::text::redacted::Redacted;
 use carrack_base::{
     config::duration,
     json_body::{self, BodyError},

@@ -1,7 +1,7 @@
 //! Publishes the server CA in a ConfigMap. Agents and clients in pods use it to trust the servers, even after the
 //! server CA's root has been rotated.
 
-use carrack_authority::{redacted::Redacted, spiffe::Name};
+use carrack_authority::{spiffe::Name, text::redacted::Redacted};
 use reqwest::StatusCode;
 use serde_json::json;
 

@@ -10,10 +10,10 @@ use std::{
 
 use carrack_authority::{
     State,
+    access::login::{AuthMethod, KUBERNETES},
     id::Revision,
     issuance::Grant,
-    login::{AuthMethod, KUBERNETES},
-    mesh::MeshKind,
+    roots::mesh::MeshKind,
     spiffe::Name,
 };
 use tokio::time::Instant;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{agent::ProvenPod, spiffe::Name, time::Timestamp};
+use carrack_authority::{cluster::agent::ProvenPod, spiffe::Name, time::Timestamp};
 use reqwest::StatusCode;
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::time::{Instant, sleep, timeout_at};

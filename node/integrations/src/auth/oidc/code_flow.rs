@@ -2,7 +2,7 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_authority::{redacted::Redacted, spiffe::Name, time::Timestamp};
+use carrack_authority::{spiffe::Name, text::redacted::Redacted, time::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Endpoint, Oidc, OidcError, Person, Refusal, RequestFault, Settings, responses::classify_token_error};

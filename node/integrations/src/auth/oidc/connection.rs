@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_authority::{login::METHODS_MAX, spiffe::Name, time::Timestamp};
+use carrack_authority::{access::login::METHODS_MAX, spiffe::Name, time::Timestamp};
 use carrack_base::{jwt::token::UnverifiedToken, log};
 use carrack_ports::error_chain::format_chain;
 use serde_json::Value;

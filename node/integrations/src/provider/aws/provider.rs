@@ -10,7 +10,7 @@ use std::{
 use carrack_authority::{
     id::KeyId,
     key::{Der, KeyKind},
-    root::{CrossCert, NewRoot, Root},
+    roots::root::{CrossCert, NewRoot, Root},
     time::{Timestamp, format_go_duration},
     x509::{
         CertificateFacts, SignedCertificate,

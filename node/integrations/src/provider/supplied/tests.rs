@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     key::{Der, KeyKind},
-    root::Root,
+    roots::root::Root,
     x509::pem::decode_certificates,
 };
 use carrack_base::keys::aws_lc::AwsLcKeyFactory;

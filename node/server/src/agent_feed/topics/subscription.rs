@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_authority::agent::ProvenPod;
+use carrack_authority::cluster::agent::ProvenPod;
 use tokio::sync::Notify;
 
 use super::{CatalogUpdates, Topic, TopicRegistry, TopicValue, Topics};

@@ -6,9 +6,7 @@ use std::collections::BTreeSet;
 use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     State,
-    issuance::Grant,
-    leaf::ip_addresses,
-    service_names::NAMES_MAX,
+    issuance::{Grant, leaf::ip_addresses, service_names::NAMES_MAX},
     spiffe::Identity,
     x509::{
         CsrError, VerifiedCsr,

@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
-    acl::{AccessorId, Token},
+    access::acl::{AccessorId, Token},
+    issuance::trust::JWT_SVID_TTL_MAX,
     spiffe::{Name, SpiffeId},
     time::Timestamp,
-    trust::JWT_SVID_TTL_MAX,
 };
 use carrack_base::{
     jwt::svid::{Claims, sign},

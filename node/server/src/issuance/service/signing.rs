@@ -7,9 +7,8 @@ use carrack_agent::issue_error::{ISSUE_TIMEOUT, IssueError};
 use carrack_authority::{
     State,
     id::{Digest, NodeId, Serial},
-    issuance::{Grant, Holder, Issuance},
+    issuance::{Grant, Holder, Issuance, leaf::LeafProfile},
     key::{Der, KeyKind, PublicKey},
-    leaf::LeafProfile,
     spiffe::{Identity, SpiffeId},
     time::Timestamp,
     x509::{

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, WatchKey,
+    access::login::{AuthMethod, PodBundle},
     id::KeyId,
-    login::{AuthMethod, PodBundle},
-    root::Ca,
+    roots::root::Ca,
     x509::pem,
 };
 use tokio::time::{Instant, sleep};

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{State, WatchKey, key::Der, root::Ca, spiffe::Name, x509::pem};
+use carrack_authority::{State, WatchKey, key::Der, roots::root::Ca, spiffe::Name, x509::pem};
 use carrack_base::config::InjectConfig;
 use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
 use carrack_raft::AppliedState;

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     State,
-    agent::{Agent, ProvenPod},
-    party::PartyId,
+    cluster::agent::{Agent, ProvenPod},
+    roots::party::PartyId,
     spiffe::Name,
 };
 
@@ -79,7 +79,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use carrack_authority::{
-        agent::pod_agent_name,
+        cluster::agent::pod_agent_name,
         id::{Digest, Revision},
         time::Timestamp,
     };

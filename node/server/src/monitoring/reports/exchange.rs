@@ -4,8 +4,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use carrack_authority::{
     State, WatchKey,
+    cluster::member::Member,
     federation::{Datacenter, Table},
-    member::Member,
     time::Timestamp,
 };
 use carrack_base::{

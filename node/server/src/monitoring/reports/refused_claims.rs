@@ -2,7 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
-use carrack_authority::{State, id::Revision, promotion::ClaimRefusal, spiffe::Name, takeover::LostServers};
+use carrack_authority::{
+    State,
+    id::Revision,
+    recovery::{promotion::ClaimRefusal, takeover::LostServers},
+    spiffe::Name,
+};
 use carrack_base::log;
 use tokio::time::Instant;
 

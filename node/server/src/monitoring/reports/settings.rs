@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use carrack_authority::{State, intention::Action, spiffe::Name};
+use carrack_authority::{State, access::intention::Action, spiffe::Name};
 use carrack_base::config::{Config, UNLIMITED, duration};
 use carrack_proto::server::ServerSettings;
 

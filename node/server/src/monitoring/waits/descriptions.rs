@@ -1,13 +1,12 @@
 //! Describes each wait for an operator, with the command that ends it.
 
 use carrack_authority::{
-    crl::LATE_AFTER,
-    error_text::counted,
-    mesh::MeshKind,
     plan::waits::{Detail, PartyKind, Wait, WaitKind, WaitState},
+    revocation::crl::LATE_AFTER,
+    roots::mesh::MeshKind,
     spiffe::Name,
-    stable_text::FORCE_ACTIVATE,
     state::RootDependency,
+    text::{error_text::counted, stable_text::FORCE_ACTIVATE},
     time::{Timestamp, format_short_duration},
 };
 

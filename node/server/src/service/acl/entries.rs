@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     State,
-    acl::{AccessorId, Policy, PolicyId, RoleId, Token, annotations::AclObjectId, namespace::split},
+    access::acl::{AccessorId, Policy, PolicyId, RoleId, Token, annotations::AclObjectId, namespace::split},
     id::Revision,
     spiffe::Name,
     time::Timestamp,
@@ -134,7 +134,7 @@ pub fn content_hash<T: Serialize>(content: &T) -> String {
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::acl::{ServiceIdentity, built_in::global_management, token::secret_digest};
+    use carrack_authority::access::acl::{ServiceIdentity, built_in::global_management, token::secret_digest};
     use expect_test::{Expect, expect};
 
     use super::*;

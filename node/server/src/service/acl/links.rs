@@ -3,15 +3,15 @@
 
 use carrack_authority::{
     State,
-    acl::{
+    access::acl::{
         NodeIdentity, Policy, PolicyId, Role, RoleId, ServiceIdentity,
         annotations::TemplatedPolicy,
         built_in::global_management,
         namespace::{join, split},
         policy::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY},
     },
-    redacted::Redacted,
     spiffe::Name,
+    text::redacted::Redacted,
 };
 use carrack_client::acl::{
     IdentityFields, Link, NODE_TEMPLATE, SERVICE_TEMPLATE, ServiceIdentityEntry, TemplatedPolicyEntry,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     State,
-    acl::{
+    access::acl::{
         Role, RoleId,
         annotations::{AclObjectId, WrittenForm},
         namespace::{Namespace, record_name},

@@ -1,7 +1,7 @@
 //! Validates requests for policies. Rules are parsed once here, and the log carries the parsed form.
 
 use carrack_authority::{
-    acl::{Policy, PolicyId, annotations::WrittenForm, namespace::join, parse_namespaced_rules},
+    access::acl::{Policy, PolicyId, annotations::WrittenForm, namespace::join, parse_namespaced_rules},
     id::Revision,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     State,
-    acl::{
+    access::acl::{
         PolicyId, Role, RoleId,
         annotations::{AclObjectId, WrittenForm},
         namespace::{join, split},

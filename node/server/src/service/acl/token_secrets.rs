@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, secrets::EncryptedSecret},
+    access::acl::{AccessorId, secrets::EncryptedSecret},
 };
 use carrack_base::keys::token_secrets::{TokenCipher, TokenCipherError};
 use carrack_ports::error_chain::format_chain;

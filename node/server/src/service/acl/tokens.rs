@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, RoleId, Token, annotations::WrittenForm, token::secret_digest},
+    access::acl::{AccessorId, RoleId, Token, annotations::WrittenForm, token::secret_digest},
     id::Revision,
     spiffe::{DEFAULT_NAMESPACE, Name},
     time::Timestamp,

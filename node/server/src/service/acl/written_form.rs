@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     State,
-    acl::{
+    access::acl::{
         NodeIdentity, ServiceIdentity,
         annotations::{AclObjectId, TemplatedPolicy, WrittenForm},
     },

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     Command, State,
-    external_ca::{ExternalProvider, ProviderWrite},
     id::Revision,
     levels::PROVIDER_CREDENTIALS,
-    root::Root,
+    roots::{
+        external_ca::{ExternalProvider, ProviderWrite},
+        root::Root,
+    },
 };
 use carrack_base::{
     config::duration,

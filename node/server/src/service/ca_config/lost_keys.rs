@@ -4,8 +4,8 @@ use carrack_authority::{
     Command, State,
     id::KeyId,
     levels::TAKEOVER_REPAIRS,
-    root::{Root, SealedKey},
-    takeover::RootKeyLocation,
+    recovery::takeover::RootKeyLocation,
+    roots::root::{Root, SealedKey},
 };
 use carrack_base::log;
 use carrack_client::ca::RootKeyRequest;

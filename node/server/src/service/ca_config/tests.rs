@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::ca_config::CaConfig;
+use carrack_authority::roots::ca_config::CaConfig;
 use expect_test::expect;
 
 use super::*;

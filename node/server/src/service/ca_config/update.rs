@@ -2,7 +2,9 @@
 
 use std::{fmt, time::Duration};
 
-use carrack_authority::{State, ca_config::CaConfig, key::KeyKind, levels::LEAF_LIFETIMES, time::format_go_duration};
+use carrack_authority::{
+    State, key::KeyKind, levels::LEAF_LIFETIMES, roots::ca_config::CaConfig, time::format_go_duration,
+};
 use carrack_base::{config::rate, json_body::Object};
 use carrack_client::{
     ca::CaConfigRequest,

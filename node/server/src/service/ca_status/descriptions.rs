@@ -6,9 +6,9 @@ use carrack_authority::{
         rotate::{RotationPlan, RotationStep, ScheduleBlocker},
         waits::{Detail, RemotePrerequisite, Wait, WaitKind, WaitState},
     },
-    rotation::Rotation,
+    roots::rotation::Rotation,
     spiffe::Name,
-    stable_text::FORCE_ACTIVATE,
+    text::stable_text::FORCE_ACTIVATE,
     time::{Timestamp, format_go_duration},
 };
 use carrack_client::ca::{

@@ -3,13 +3,13 @@
 
 use carrack_authority::{
     Command, State,
-    exposure::{Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RootWarning},
     id::KeyId,
     levels::EXPOSURE,
     plan::compromise::respond_to_datacenter,
-    redacted::Redacted,
-    root::{Root, RootPhase},
+    revocation::exposure::{Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RootWarning},
+    roots::root::{Root, RootPhase},
     spiffe::Name,
+    text::redacted::Redacted,
     x509::supplied::has_parent_ca,
 };
 use carrack_base::{

@@ -1,7 +1,7 @@
 //! Reports the credentials for an external CA provider that a revoked server had, with the remaining steps.
 
 use carrack_authority::{
-    State, compromise::ExposedProvider, id::NodeId, levels::PROVIDER_CREDENTIALS, root::RootPhase,
+    State, id::NodeId, levels::PROVIDER_CREDENTIALS, revocation::compromise::ExposedProvider, roots::root::RootPhase,
 };
 
 /// Warns if the revoked server `node` of this primary had credentials that could sign under a trusted root.

@@ -1,12 +1,14 @@
 //! Imports policies, roles and namespaces, and converts the links that roles, namespaces and tokens have.
 
 use carrack_authority::{
-    acl::{
-        Policy, PolicyId, Role, RoleId,
-        annotations::{AclObject, AclObjectId},
-        rules::{NamePattern, Resource, Scope},
+    access::{
+        acl::{
+            Policy, PolicyId, Role, RoleId,
+            annotations::{AclObject, AclObjectId},
+            rules::{NamePattern, Resource, Scope},
+        },
+        import::ImportKey,
     },
-    import::ImportKey,
     spiffe::Name,
 };
 use carrack_client::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE};

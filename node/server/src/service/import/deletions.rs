@@ -4,8 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
-    acl::{AccessorId, PolicyId, RoleId, annotations::AclObjectId, rules::Access},
-    import::{ImportChange, ImportKey, ImportStatus},
+    access::{
+        acl::{AccessorId, PolicyId, RoleId, annotations::AclObjectId, rules::Access},
+        import::{ImportChange, ImportKey, ImportStatus},
+    },
     spiffe::Name,
 };
 use carrack_client::import::Finding;

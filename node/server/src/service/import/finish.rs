@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 use axum::{body::Bytes, http::Method};
 use carrack_authority::{
     Command, State,
-    ca_config::LEAF_TTL_MAX,
-    import::{ImportStep, Migration},
-    root::RootPhase,
+    access::import::{ImportStep, Migration},
+    roots::{ca_config::LEAF_TTL_MAX, root::RootPhase},
     spiffe::Name,
 };
 use carrack_client::{

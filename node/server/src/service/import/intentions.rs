@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use carrack_authority::{
+use carrack_authority::access::{
     import::{ImportChange, ImportKey},
     intention::{Action, Effect, Intention, IntentionKey, Party},
 };

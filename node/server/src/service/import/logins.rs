@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use carrack_authority::{
-    acl::annotations::{AclObject, AclObjectId},
-    import::ImportKey,
-    login::{KUBERNETES, OIDC},
+    access::{
+        acl::annotations::{AclObject, AclObjectId},
+        import::ImportKey,
+        login::{KUBERNETES, OIDC},
+    },
     spiffe::Name,
 };
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use carrack_authority::{
-    acl::{
+    access::acl::{
         Rule,
         hcl::{self, Item, Value},
         parse_rules,

@@ -7,11 +7,13 @@ use std::{
 
 use carrack_authority::{
     Rejection, State,
-    acl::{
-        annotations::{AclObjectId, AnnotatedObject},
-        policy::DESCRIPTION_BYTES_MAX,
+    access::{
+        acl::{
+            annotations::{AclObjectId, AnnotatedObject},
+            policy::DESCRIPTION_BYTES_MAX,
+        },
+        import::{ImportChange, ImportKey},
     },
-    import::{ImportChange, ImportKey},
     spiffe::DEFAULT_NAMESPACE,
     time::Timestamp,
 };

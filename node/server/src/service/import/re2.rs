@@ -94,7 +94,7 @@ fn starts_repetition(rest: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::intention::Pattern;
+    use carrack_authority::access::intention::Pattern;
 
     use super::*;
 

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    ca_config::{CaConfig, INTERMEDIATE_TTL_MIN},
     id::KeyId,
     key::Der,
-    root::{NewRoot, Root, RootPhase},
+    roots::{
+        ca_config::{CaConfig, INTERMEDIATE_TTL_MIN},
+        root::{NewRoot, Root, RootPhase},
+    },
     time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, chain_file},
 };

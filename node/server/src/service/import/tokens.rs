@@ -1,11 +1,13 @@
 //! Imports ACL tokens with their accessor IDs and secrets.
 
 use carrack_authority::{
-    acl::{
-        AccessorId, Token,
-        annotations::{AclObject, AclObjectId, AnnotatedObject, Annotations},
+    access::{
+        acl::{
+            AccessorId, Token,
+            annotations::{AclObject, AclObjectId, AnnotatedObject, Annotations},
+        },
+        import::{ImportKey, ImportStatus},
     },
-    import::{ImportKey, ImportStatus},
     spiffe::Name,
     time::Timestamp,
 };

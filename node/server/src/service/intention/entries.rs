@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use carrack_authority::{
     State,
-    intention::{EntryDraft, Intention, JwtDraft, Party, SourceDraft},
+    access::intention::{EntryDraft, Intention, JwtDraft, Party, SourceDraft},
     spiffe::DEFAULT_NAMESPACE,
 };
 use carrack_client::intention::{IntentionEntry, SERVICE_INTENTIONS};

@@ -1,7 +1,7 @@
 //! Lets an agent join with a platform credential. If a binding rule grants the agent a node identity, it receives the
 //! same one-time join token that an operator would otherwise create.
 
-use carrack_authority::{agent::ProvenNode, levels::SOCKET_WORKLOADS, spiffe::Name};
+use carrack_authority::{cluster::agent::ProvenNode, levels::SOCKET_WORKLOADS, spiffe::Name};
 use carrack_base::log;
 use carrack_client::acl::LoginRequest;
 use carrack_integrations::auth::{binding_rules::BindingGrant, kubernetes::account::is_object_name};

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
-    acl::annotations::{AclObjectId, WrittenForm},
+    access::{
+        acl::annotations::{AclObjectId, WrittenForm},
+        login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule, OIDC},
+    },
     id::Revision,
-    login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule, OIDC},
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_base::{config::duration, json_body};

@@ -2,12 +2,14 @@
 
 use carrack_authority::{
     State,
-    acl::{
-        annotations::{AclObjectId, WrittenForm},
-        namespace::split,
+    access::{
+        acl::{
+            annotations::{AclObjectId, WrittenForm},
+            namespace::split,
+        },
+        login::{BindKind, BindingRule, KUBERNETES, OIDC},
     },
     id::Revision,
-    login::{BindKind, BindingRule, KUBERNETES, OIDC},
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_client::acl::{BindingRuleRequest, NODE_TEMPLATE, RuleEntry, SERVICE_TEMPLATE, TemplateVariables};

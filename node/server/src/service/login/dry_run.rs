@@ -4,10 +4,9 @@ use std::fmt::Write as _;
 
 use carrack_authority::{
     State,
-    login::{AuthMethod, BindingRule, OIDC},
-    redacted::Redacted,
+    access::login::{AuthMethod, BindingRule, OIDC},
     spiffe::Name,
-    stable_text::BINDING_RULE_TEST,
+    text::{redacted::Redacted, stable_text::BINDING_RULE_TEST},
 };
 use carrack_base::{log, terminal_text::shell_quote};
 use carrack_client::acl::{BindingTest, BindingTestRequest, RuleResultEntry};

@@ -1,7 +1,7 @@
 //! Converts the auth methods in a backup to the request bodies that create them in another datacenter.
 
 use carrack_authority::{
-    login::{AuthMethod, OIDC},
+    access::login::{AuthMethod, OIDC},
     spiffe::Name,
 };
 use serde_json::{Value, json};

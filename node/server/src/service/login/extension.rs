@@ -4,9 +4,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, WatchKey,
-    acl::Token,
+    access::{
+        acl::Token,
+        login::{AuthMethod, Login, LoginGrant},
+    },
     id::Revision,
-    login::{AuthMethod, Login, LoginGrant},
     spiffe::Name,
 };
 use carrack_integrations::auth::{binding_rules::BindingGrant, selector_cache::SelectorCache};

@@ -1,6 +1,6 @@
 //! Warnings about `jwt` auth methods whose settings are valid but probably not intended.
 
-use carrack_authority::{State, login::AuthMethod};
+use carrack_authority::{State, access::login::AuthMethod};
 use carrack_integrations::auth::jwt::JwtMethod;
 
 use super::verifier::Platform;

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     State,
+    access::login::AuthMethod,
     levels::{POD_CERTIFICATES, SOCKET_WORKLOADS},
-    login::AuthMethod,
     spiffe::Name,
 };
 use carrack_base::{json_body, jwt::token::UnverifiedToken, log};

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, State,
-    acl::{AccessorId, token::secret_digest},
-    agent::Agent,
+    access::{
+        acl::{AccessorId, token::secret_digest},
+        login::UNIX,
+    },
+    cluster::agent::Agent,
     issuance::{Grant, RELEASE_BATCH_MAX},
     levels::RELEASED_LEAVES,
-    login::UNIX,
 };
 use uuid::Uuid;
 

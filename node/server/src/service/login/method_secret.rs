@@ -3,7 +3,7 @@
 
 use carrack_authority::{
     State,
-    login::{AuthMethod, KUBERNETES, OIDC},
+    access::login::{AuthMethod, KUBERNETES, OIDC},
 };
 use carrack_base::{
     keys::{sealed_text::SealedText, server_keys::ServerKeys},

@@ -3,8 +3,8 @@
 
 use carrack_authority::{
     State,
-    login::{AuthMethod, KUBERNETES},
-    redacted::Redacted,
+    access::login::{AuthMethod, KUBERNETES},
+    text::redacted::Redacted,
 };
 
 use super::kubernetes;

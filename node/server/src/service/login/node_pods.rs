@@ -3,12 +3,11 @@
 
 use carrack_authority::{
     State,
-    acl::AccessorId,
-    agent::{Agent, ProvenNode},
+    access::{acl::AccessorId, login::AuthMethod},
     audit::Actor,
+    cluster::agent::{Agent, ProvenNode},
     issuance::{Grant, HolderId, Issuance, ServedPod},
     levels::{RELEASED_LEAVES, SOCKET_WORKLOADS},
-    login::AuthMethod,
 };
 use carrack_integrations::auth::kubernetes::{KUBERNETES, KubernetesError, node_pods::PodKey, settings::Settings};
 use serde_json::{Map, Value};

@@ -14,7 +14,7 @@ pub(super) mod warnings;
 
 use std::sync::Mutex;
 
-use carrack_authority::{audit::Actor, login::OIDC, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD};
+use carrack_authority::{access::login::OIDC, audit::Actor, spiffe::Name, text::stable_text::PLATFORM_AUTH_METHOD};
 use carrack_base::log;
 use carrack_client::oidc::{OidcMethodEntry, OidcMethods};
 use carrack_integrations::auth::oidc::{Oidc, OidcError, Person};

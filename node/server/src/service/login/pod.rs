@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
-    acl::Token,
-    login::AuthMethod,
+    access::{acl::Token, login::AuthMethod},
     spiffe::{Name, SpiffeId},
 };
 use carrack_integrations::auth::kubernetes::{ReviewedIdentity, settings::Settings, signer::Denial};

@@ -2,9 +2,9 @@
 
 use carrack_authority::{
     State,
-    agent::{Agent, ProvenPod, SIDECAR_META_KEY, pod_agent_name},
+    access::login::AuthMethod,
+    cluster::agent::{Agent, ProvenPod, SIDECAR_META_KEY, pod_agent_name},
     levels::POD_AGENTS,
-    login::AuthMethod,
     spiffe::Name,
 };
 use carrack_base::{config::InjectConfig, log};

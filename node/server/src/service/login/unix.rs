@@ -4,8 +4,8 @@
 
 use std::sync::LazyLock;
 
-pub use carrack_authority::login::UNIX;
-use carrack_authority::{Command, State, id::Revision, login::AuthMethod, spiffe::Name};
+pub use carrack_authority::access::login::UNIX;
+use carrack_authority::{Command, State, access::login::AuthMethod, id::Revision, spiffe::Name};
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 

@@ -3,11 +3,10 @@
 
 use carrack_authority::{
     State,
+    access::login::{AuthMethod, OIDC, SUBJECT_BYTES_MAX},
     audit::{Actor, LoginIdentity},
-    login::{AuthMethod, OIDC, SUBJECT_BYTES_MAX},
-    redacted::Redacted,
     spiffe::Name,
-    stable_text::PLATFORM_AUTH_METHOD,
+    text::{redacted::Redacted, stable_text::PLATFORM_AUTH_METHOD},
 };
 use carrack_base::{jwt::token::UnverifiedToken, log};
 use carrack_integrations::auth::{

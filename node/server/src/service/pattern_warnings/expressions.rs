@@ -1,6 +1,6 @@
 //! Finds patterns in selectors and in `?filter=`.
 
-use carrack_authority::{
+use carrack_authority::text::{
     pattern_hints::{Glob, has_partial_wildcard, looks_like_pattern},
     redacted::Redacted,
 };

@@ -1,12 +1,14 @@
 //! Finds patterns in the HTTP rules and JWT requirements of intentions. Validation rejects them in service names.
 
 use carrack_authority::{
-    intention::{
+    access::intention::{
         Intention, Pattern, Permission,
         permission::{HeaderTest, JwtRequirement, PathTest, ValueTest},
     },
-    pattern_hints::{Glob, looks_like_pattern},
-    redacted::Redacted,
+    text::{
+        pattern_hints::{Glob, looks_like_pattern},
+        redacted::Redacted,
+    },
 };
 use carrack_client::{intention::SERVICE_INTENTIONS, warning::Warning};
 use serde_json::{Value, json};

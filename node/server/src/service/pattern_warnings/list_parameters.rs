@@ -1,6 +1,6 @@
 //! Finds patterns in the query parameters that select certificates, tokens, binding rules and audit records.
 
-use carrack_authority::{
+use carrack_authority::text::{
     pattern_hints::{has_partial_wildcard, looks_like_pattern},
     redacted::Redacted,
 };

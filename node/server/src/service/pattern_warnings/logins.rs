@@ -1,9 +1,11 @@
 //! Finds patterns in auth methods and binding rules.
 
 use carrack_authority::{
-    login::{AuthMethod, BindingRule, KUBERNETES, OIDC, UNIX},
-    pattern_hints::{limit_warnings, looks_like_pattern},
-    redacted::Redacted,
+    access::login::{AuthMethod, BindingRule, KUBERNETES, OIDC, UNIX},
+    text::{
+        pattern_hints::{limit_warnings, looks_like_pattern},
+        redacted::Redacted,
+    },
 };
 use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::settings::Settings, oidc};
 

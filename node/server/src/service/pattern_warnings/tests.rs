@@ -1,6 +1,6 @@
 //! Tests of the warnings about patterns that are compared literally.
 
-use carrack_authority::{id::Revision, login::AuthMethod, spiffe::Name};
+use carrack_authority::{access::login::AuthMethod, id::Revision, spiffe::Name};
 use serde_json::json;
 
 use super::{expressions::for_selector, *};

@@ -1,6 +1,6 @@
 //! Lists the records that a new primary does not receive from the old one.
 
-use carrack_authority::{State, levels::ROTATION_SETTINGS, login::OIDC, state::JoinerKind};
+use carrack_authority::{State, access::login::OIDC, levels::ROTATION_SETTINGS, state::JoinerKind};
 
 const PENDING_CSR: &str = "a pending root CSR and its key; create a new one with `carrack ca csr`";
 const FEDERATION_TOKENS: &str = "unused federation tokens; create new ones";

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
-    root::Root,
-    rotation::RootSource,
+    roots::{root::Root, rotation::RootSource},
     time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, supplied::can_cross_sign},
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use carrack_authority::{
     Command, State,
     id::KeyId,
-    mesh::{MeshConfirmation, MeshKind},
+    roots::mesh::{MeshConfirmation, MeshKind},
     x509::{CertificateFacts, pem},
 };
 use carrack_client::ca::{MeshConfirmationRequest, MeshConfirmationResponse};

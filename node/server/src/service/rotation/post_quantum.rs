@@ -1,7 +1,11 @@
 //! Guards every request that changes the root from a classical key to ML-DSA, which many verifiers cannot read.
 
 use carrack_authority::{
-    State, key::KeyKind, levels::POST_QUANTUM, root::NewRoot, rotation::RootSource, x509::CertificateFacts,
+    State,
+    key::KeyKind,
+    levels::POST_QUANTUM,
+    roots::{root::NewRoot, rotation::RootSource},
+    x509::CertificateFacts,
 };
 use carrack_client::warning::{Warning, WarningCode};
 

@@ -3,10 +3,12 @@
 
 use carrack_authority::{
     Command, State,
-    external_ca::RequestedRoot,
     id::Revision,
     levels::EXTERNAL_ROOTS,
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    roots::{
+        external_ca::RequestedRoot,
+        rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    },
     x509::{CertificateFacts, pem, supplied::SuppliedError},
 };
 use carrack_base::{json_body::Object, log};

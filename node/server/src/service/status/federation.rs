@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use carrack_authority::{
     State,
     federation::{Datacenter, Table},
-    issuer::{Issuer, IssuerPhase},
+    issuance::issuer::{Issuer, IssuerPhase},
     levels::readers::{Reader, WithheldRecords},
     spiffe::Name,
     time::Timestamp,

@@ -1,7 +1,7 @@
 //! Problems that `status` reports about external systems: service meshes, Kubernetes reviewer tokens and federated
 //! trust bundles.
 
-use carrack_authority::{State, login::KUBERNETES};
+use carrack_authority::{State, access::login::KUBERNETES};
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_integrations::auth::kubernetes::settings::Settings;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use carrack_authority::{
     State,
-    acl::AccessorId,
-    leaf::NamesInUse,
-    member::Member,
+    access::acl::AccessorId,
+    cluster::member::Member,
+    issuance::leaf::NamesInUse,
     plan::acknowledge::awaits_every_agent,
     spiffe::Name,
     time::{Timestamp, format_short_duration},

@@ -1,6 +1,6 @@
 //! Decides whether this server can issue certificates.
 
-use carrack_authority::{State, spiffe::Name, switchover::SwitchoverPhase};
+use carrack_authority::{State, recovery::switchover::SwitchoverPhase, spiffe::Name};
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 
 use super::replica::ReplicaSummary;

@@ -3,9 +3,11 @@
 use carrack_authority::{
     State,
     plan::waits::{Presence, WaitKind, Waits},
+    recovery::{
+        switchover::SwitchoverPhase,
+        takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
+    },
     spiffe::Name,
-    switchover::SwitchoverPhase,
-    takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
     time::Timestamp,
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};

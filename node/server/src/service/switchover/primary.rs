@@ -2,8 +2,8 @@
 
 use carrack_authority::{
     Rejection, State,
+    recovery::switchover::{SwitchoverCommand, SwitchoverPhase},
     spiffe::Name,
-    switchover::{SwitchoverCommand, SwitchoverPhase},
 };
 use carrack_client::{
     switchover::{PrimaryStep, PrimaryStepRequest, SwitchoverStepResponse},

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     State,
-    switchover::{SwitchoverId, SwitchoverPhase},
+    recovery::switchover::{SwitchoverId, SwitchoverPhase},
     time::Timestamp,
 };
 use carrack_base::telemetry::problems::ProblemCode as Code;

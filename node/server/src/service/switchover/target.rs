@@ -4,9 +4,9 @@ use carrack_authority::{
     State,
     key::KeyKind,
     levels::SWITCHOVER,
-    root::{NewRoot, Root, RootPhase},
+    recovery::switchover::{SwitchoverCommand, SwitchoverPhase},
+    roots::root::{NewRoot, Root, RootPhase},
     spiffe::Name,
-    switchover::{SwitchoverCommand, SwitchoverPhase},
     x509::{CertificateFacts, CsrLimits, RequestedName, VerifiedIssuerCsr, build_csr, chain::check_issuer},
 };
 use carrack_base::keys::serial::random_serial;

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use carrack_authority::login::OIDC;
+use carrack_authority::access::login::OIDC;
 use carrack_base::{json_body, keys::public::blocks};
 use carrack_client::{
     Response,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use carrack_authority::error_text::counted;
+use carrack_authority::text::error_text::counted;
 use carrack_client::{
     Preserved, Response,
     acl::{BindingRuleRequest, BindingTestRequest, LoginRequest, RuleEntry},

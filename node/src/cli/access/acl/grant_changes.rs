@@ -1,6 +1,6 @@
 //! The flags with which `acl token update` and `acl role update` change policies, roles and identities.
 
-use carrack_authority::{redacted::Redacted, spiffe::DEFAULT_NAMESPACE};
+use carrack_authority::{spiffe::DEFAULT_NAMESPACE, text::redacted::Redacted};
 use carrack_client::acl::{IdentityFields, Link, NodeIdentityEntry, ServiceIdentityEntry, TenancyFields};
 use clap::Args;
 

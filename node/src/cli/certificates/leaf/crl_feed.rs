@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use carrack_authority::{
     backoff::Backoff,
-    crl::{Crl, TrustedSigners},
     id::Revision,
+    revocation::crl::{Crl, TrustedSigners},
     time::Timestamp,
     x509::pem,
 };

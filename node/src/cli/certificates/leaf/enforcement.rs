@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use carrack_authority::{error_text::counted, time::format_short_duration};
+use carrack_authority::{text::error_text::counted, time::format_short_duration};
 use carrack_client::{
     ca::{CrlEnforcement, ENFORCEMENT_SERIALS_MAX, UnreachedDatacenter},
     endpoints::READ_CRL_ENFORCEMENT,

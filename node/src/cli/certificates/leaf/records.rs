@@ -77,7 +77,7 @@ pub struct LeafRevokeArgs {
     #[arg(long)]
     pub watch: bool,
     /// How long --watch waits before it fails
-    #[arg(long, value_name = "DURATION", default_value = "1m", requires = "watch", value_parser = carrack_authority::duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", requires = "watch", value_parser = carrack_authority::text::duration::parse)]
     pub timeout: Duration,
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use carrack_authority::{id::KeyId, party::REPORT_INTERVAL};
+use carrack_authority::{id::KeyId, roots::party::REPORT_INTERVAL};
 use carrack_base::{crl_subscriptions::escape_name, leaf_files::LeafFileWriter};
 use carrack_client::{ca::ProgramReportRequest, endpoints::REPORT_PROGRAM};
 use carrack_ports::error_chain::format_chain;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::switchover::SwitchoverPhase;
+use carrack_authority::recovery::switchover::SwitchoverPhase;
 use carrack_client::{
     Request,
     endpoints::{READ_SWITCHOVER, SAVE_BACKUP, STEP_SWITCHOVER_PRIMARY, STEP_SWITCHOVER_TARGET},
@@ -51,7 +51,7 @@ pub struct SwitchoverArguments {
     #[arg(long, conflicts_with = "plan")]
     abandon: bool,
     /// How long to wait for each step
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = carrack_authority::duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = carrack_authority::text::duration::parse)]
     timeout: Duration,
 }
 

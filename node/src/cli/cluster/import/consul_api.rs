@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carrack_authority::acl::PolicyId;
+use carrack_authority::access::acl::PolicyId;
 use carrack_client::{
     Endpoint, Request, Response,
     endpoints::{

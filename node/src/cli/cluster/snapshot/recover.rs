@@ -8,7 +8,7 @@ use std::{
 };
 
 use carrack_authority::{
-    root::{LOST_PROVIDER, NewRoot},
+    roots::root::{LOST_PROVIDER, NewRoot},
     time::format_short_duration,
     x509::{CertificateFacts, pem},
 };

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use carrack_authority::{
     catalog::QueryTarget,
-    redacted::Redacted,
     spiffe::{Name, SpiffeError},
+    text::redacted::Redacted,
 };
 use carrack_client::{
     catalog::QueryEntry,

@@ -3,40 +3,51 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
-    acl::policy::DESCRIPTION_BYTES_MAX,
-    agent::{Acknowledgement, Agent, AgentToken, LAGGING_NAMED_MAX, LaggingAgents},
-    ca_config::{CaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
-    clock::{ClusterClock, TimeJump},
-    compromise::{COMPROMISED_MAX, CompromisedServer},
-    external_ca::{EXTERNAL_PROVIDERS_MAX, ExternalProvider, LOCATION_BYTES_MAX, RequestedRoot},
+    access::{
+        acl::policy::DESCRIPTION_BYTES_MAX,
+        intention::bounds::SERVICE_INTENTIONS_BYTES_MAX,
+        login::{BIND_NAME_BYTES_MAX, BindKind, BindingRule, SELECTOR_BYTES_MAX},
+        traffic::{DECIDER_BYTES_MAX, Flow, TrafficObservation},
+    },
+    cluster::{
+        agent::{Acknowledgement, Agent, AgentToken, LAGGING_NAMED_MAX, LaggingAgents},
+        clock::{ClusterClock, TimeJump},
+        member::{
+            Addresses, JOIN_TOKENS_MAX, JoinToken, MEMBERS_MAX, Member, RECIPIENT_BYTES_MAX, RemovedMember,
+            ServerCertificate, ServerCertificateRequest,
+        },
+    },
     federation::{DATACENTERS_MAX, FEDERATION_TOKENS_MAX, FederationToken, KnownServers, ReplicationProgress},
     id::{FeatureLevel, StoreId},
-    intention::bounds::SERVICE_INTENTIONS_BYTES_MAX,
-    issuance::{EMPTY_HEAD, Grant, Holder, HolderId, Issuance, IssuanceRecord, Review, SLOT_BYTES_MAX, link},
-    issuer::IssuerRequest,
+    issuance::{
+        EMPTY_HEAD, Grant, Holder, HolderId, Issuance, IssuanceRecord, Review, SLOT_BYTES_MAX,
+        issuer::IssuerRequest,
+        link,
+        service_names::{NAMES_MAX, RELEASED_MAX, ServiceNames},
+        trust::{
+            ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BundleEndpoint, BundleProfile, BundleVersion, FederatedBundle,
+            JwtKey, PUBLIC_KEY_BYTES_MAX, URL_BYTES_MAX,
+        },
+    },
     key::{PublicKey, REQUEST_BYTES_MAX},
     levels::readers,
-    login::{BIND_NAME_BYTES_MAX, BindKind, BindingRule, SELECTOR_BYTES_MAX},
-    member::{
-        Addresses, JOIN_TOKENS_MAX, JoinToken, MEMBERS_MAX, Member, RECIPIENT_BYTES_MAX, RemovedMember,
-        ServerCertificate, ServerCertificateRequest,
-    },
     outcome::WatchKey,
-    partners::{BundleHost, PartnerPolling},
-    restore::FORMER_SERVER_ROOTS_MAX,
-    revocation::{REVOKED_ISSUERS_MAX, RevokedIssuer},
-    root::{BANNED_ROOT_KEYS_MAX, PROVIDER_BYTES_MAX},
-    rotation::{
-        Fence, LastRotation, PendingActivation, ReportedProgress, RootProgress, Rotation, RotationCause, RotationEnd,
-        RotationProgress, TaintedRoot,
+    recovery::restore::FORMER_SERVER_ROOTS_MAX,
+    revocation::{
+        REVOKED_ISSUERS_MAX, RevokedIssuer,
+        compromise::{COMPROMISED_MAX, CompromisedServer},
     },
-    service_names::{NAMES_MAX, RELEASED_MAX, ServiceNames},
+    roots::{
+        ca_config::{CaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
+        external_ca::{EXTERNAL_PROVIDERS_MAX, ExternalProvider, LOCATION_BYTES_MAX, RequestedRoot},
+        partners::{BundleHost, PartnerPolling},
+        root::{BANNED_ROOT_KEYS_MAX, PROVIDER_BYTES_MAX},
+        rotation::{
+            Fence, LastRotation, PendingActivation, ReportedProgress, RootProgress, Rotation, RotationCause,
+            RotationEnd, RotationProgress, TaintedRoot,
+        },
+    },
     spiffe::{Identity, NAMESPACE_BYTES_MAX, SPIFFE_ID_BYTES_MAX, SpiffeId, TRUST_DOMAIN_BYTES_MAX, TrustDomain},
-    traffic::{DECIDER_BYTES_MAX, Flow, TrafficObservation},
-    trust::{
-        ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BundleEndpoint, BundleProfile, BundleVersion, FederatedBundle, JwtKey,
-        PUBLIC_KEY_BYTES_MAX, URL_BYTES_MAX,
-    },
     x509::{
         dns_name::{DNS_LABEL_BYTES_MAX, DNS_NAME_BYTES_MAX, DnsName},
         leaf_name::leaf_names,
@@ -47,7 +58,7 @@ use super::*;
 
 const AT: Timestamp = Timestamp(1);
 const FIRST: Revision = Revision(1);
-/// Mirrors the private constant in `carrack_authority::clock`.
+/// Mirrors the private constant in `carrack_authority::cluster::clock`.
 const JUMPS_MAX: usize = 16;
 
 fn numbers(count: usize) -> impl Iterator<Item = u32> {

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
-    ca_config::CaConfig,
     federation::{CaTable, Cursor, EmergencyControls, RemoteIssuer},
     id::{KeyId, NodeId},
     key::Der,
-    root::RootPhase,
+    roots::{ca_config::CaConfig, root::RootPhase},
     spiffe::Name,
 };
 

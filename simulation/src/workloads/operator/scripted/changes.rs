@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use carrack_authority::{
-    acl::AccessorId,
+    access::acl::AccessorId,
     id::KeyId,
-    root::RootPhase,
+    roots::root::RootPhase,
     x509::{CertificateFacts, pem},
 };
 use carrack_base::keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer};

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{takeover::HANDBACK_HOLD_MAX, x509::pem};
+use carrack_authority::{recovery::takeover::HANDBACK_HOLD_MAX, x509::pem};
 use carrack_server::backup::recover::UnlockedBackup;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_authority::{
     State,
     key::Der,
-    mesh::{MeshKind, OutdatedMesh},
+    roots::mesh::{MeshKind, OutdatedMesh},
 };
 use rand::{RngExt, seq::IteratorRandom};
 use serde_json::{Value, json};

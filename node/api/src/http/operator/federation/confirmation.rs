@@ -7,7 +7,7 @@ use carrack_authority::{
     State,
     federation::{Cursor, Datacenter, Table, next_update},
     id::Revision,
-    rotation::PROGRESS_REPORT_INTERVAL,
+    roots::rotation::PROGRESS_REPORT_INTERVAL,
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
 use carrack_server::{

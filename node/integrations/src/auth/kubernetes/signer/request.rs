@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     issuance::Issuance,
     key::PublicKey,
-    redacted::Redacted,
+    text::redacted::Redacted,
     time::Timestamp,
     x509::csr::{CsrError, verify_stub},
 };

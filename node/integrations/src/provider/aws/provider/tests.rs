@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use carrack_authority::{
+    issuance::leaf::{LeafIssuer, LeafProfile},
     key::{KeyKind, Signer},
-    leaf::{LeafIssuer, LeafProfile},
     spiffe::{Identity, SpiffeId},
     time::Timestamp,
     x509::{CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain},

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     State,
-    acl::Token,
-    login::{OIDC, SIGN_IN_DESCRIPTION_PREFIX as PREFIX},
+    access::{
+        acl::Token,
+        login::{OIDC, SIGN_IN_DESCRIPTION_PREFIX as PREFIX},
+    },
 };
 use carrack_client::oidc::Person;
 use serde_json::json;
@@ -96,7 +98,7 @@ pub fn check_update(former: &Token, description: &str) -> Result<(), ServiceErro
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{acl::policy::DESCRIPTION_BYTES_MAX, spiffe::Name};
+    use carrack_authority::{access::acl::policy::DESCRIPTION_BYTES_MAX, spiffe::Name};
 
     use super::*;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
+    access::login::{AuthMethod, OIDC},
     levels::OIDC_SIGN_IN,
-    login::{AuthMethod, OIDC},
     spiffe::Name,
 };
 use carrack_integrations::auth::oidc::{SecretError, Settings, SettingsDraft};

@@ -4,7 +4,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{State, id::Revision, levels::OIDC_SIGN_IN, login::AuthMethod, spiffe::Name, time::Timestamp};
+use carrack_authority::{
+    State, access::login::AuthMethod, id::Revision, levels::OIDC_SIGN_IN, spiffe::Name, time::Timestamp,
+};
 use carrack_client::value::Secret;
 use carrack_integrations::auth::oidc::Settings;
 use carrack_ports::error_chain::format_chain;

@@ -2,8 +2,8 @@
 
 use carrack_authority::{
     State,
-    login::{AuthMethod, OIDC},
-    pattern_hints::limit_warnings,
+    access::login::{AuthMethod, OIDC},
+    text::pattern_hints::limit_warnings,
 };
 use carrack_base::json_body::is_name;
 
