@@ -1,6 +1,6 @@
 //! Benchmarks that drive real server processes with closed-loop clients, and measure the machine's hardware limits in
 //! the same run. They print results, and only `soak` enforces thresholds. Run one with `cargo run --release -p
-//! carrack-tests --bin bench -- <benchmark>`.
+//! carrack-benches -- <benchmark>`.
 
 mod acknowledgements;
 mod acme;

@@ -46,7 +46,7 @@ fn build() -> PathBuf {
         // gives the same features as `cargo test --workspace`, so the dependencies are not rebuilt.
         cargo.args(["--workspace", "--test", "tidy"]);
     } else {
-        cargo.args(["--package", "carrack-tests", "--package", "carrack"]);
+        cargo.args(["--package", "carrack-benches", "--package", "carrack"]);
     }
     cargo.arg("--target-dir").arg(target_directory());
     if profile_directory().ends_with("release") {

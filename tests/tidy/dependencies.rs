@@ -1,10 +1,11 @@
 //! Checks the direction of dependencies between workspace crates. Any crate may dev-depend on `workspace-hack`.
-//! - `tests -> { simulation, node } -> startup -> ui -> api -> { server, proxy }`
+//! - `benches -> tests -> { simulation, node } -> startup -> ui -> api -> { server, proxy }`
 //! - `{ server, proxy } -> { agent, integrations } -> base`
 //! - `base -> { raft, federation } -> proto -> authority` and `raft -> ports -> authority`
 //! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
 //! - `api -> inject -> authority`
 //! - `agent -> client -> authority` and `simulation -> still-clock`
+//! - `tidy` depends on none of them
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use cargo_metadata::MetadataCommand;
 use super::files::root;
 
 /// The workspace's crates, lowest layer first. A crate may depend only on crates in lower layers.
-const LAYERS: [&[&str]; 12] = [
-    &[WORKSPACE_HACK],
+const LAYERS: [&[&str]; 13] = [
+    &[WORKSPACE_HACK, TIDY],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
     &["carrack-proto", "carrack-pkcs11", "carrack-client", "carrack-ports", "carrack-inject"],
     &["carrack-raft", "carrack-federation"],
@@ -26,6 +27,7 @@ const LAYERS: [&[&str]; 12] = [
     &["carrack-startup"],
     &["carrack", "carrack-simulation"],
     &["carrack-tests"],
+    &["carrack-benches"],
 ];
 
 /// Clients of external stores for root keys. Only `carrack-integrations` may depend on them.
@@ -37,6 +39,9 @@ const STILL_CLOCK: &str = "carrack-still-clock";
 /// The crate that unifies the features of dependencies in test builds. It is a dev-dependency, except behind the
 /// binary's `quick-start` feature.
 const WORKSPACE_HACK: &str = "carrack-workspace-hack";
+
+/// The package of these checks. It may depend on no other, so that CI can run it before anything else is built.
+const TIDY: &str = "carrack-tidy";
 
 /// The allowed dependencies of the `authority` crate. None may provide a clock, randomness, I/O or an async runtime.
 /// The only parser is the one for regular expressions in intentions, which the state machine's `apply` never runs. The
@@ -110,6 +115,7 @@ fn violation(edge: &Edge) -> Option<String> {
     let to = edge.to.split(' ').next().unwrap_or_default();
     let is_ours = to == "carrack" || to.starts_with("carrack-");
     let is_allowed = match to {
+        _ if edge.from == TIDY => false,
         STILL_CLOCK => edge.from == "carrack-simulation",
         WORKSPACE_HACK => edge.to.ends_with(" (dev)") || edge.from == "carrack",
         "carrack-raft" if edge.from == "carrack-integrations" => false,
@@ -162,6 +168,9 @@ mod tests {
             ("carrack-unheard-of", "serde"),
             (WORKSPACE_HACK, "carrack-authority"),
             ("carrack-raft", WORKSPACE_HACK),
+            ("carrack-tests", "carrack-benches"),
+            (TIDY, "carrack-authority (dev)"),
+            (TIDY, "carrack-workspace-hack (dev)"),
         ];
         for edge in forbidden {
             assert_eq!(violations(&edges(&[edge])).len(), 1, "{edge:?}");

@@ -6,10 +6,11 @@ use std::{collections::BTreeSet, process::Command};
 use super::files::root;
 
 /// Packages whose tests are commonly run alone, with `cargo test -p`.
-const TESTED_ALONE: [&str; 16] = [
+const TESTED_ALONE: [&str; 17] = [
     "carrack",
     "carrack-simulation",
     "carrack-tests",
+    "carrack-benches",
     "carrack-startup",
     "carrack-api",
     "carrack-server",

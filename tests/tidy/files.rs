@@ -38,8 +38,8 @@ const MACHINE_PREFIXES: [(&str, &str); 5] =
 
 /// The root of the workspace.
 pub(crate) fn root() -> PathBuf {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    tests.parent().expect("the package directory has no parent").into()
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.ancestors().nth(2).expect("the package is not two levels below the workspace").into()
 }
 
 /// Returns the relative path of every file that git does not ignore. Without git, returns every file outside `.git` and

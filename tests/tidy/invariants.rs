@@ -8,7 +8,7 @@ const INTRODUCTION: &str = "# Invariants
 The [simulator](simulation.md) checks these properties. Each file states the property in full, with its exceptions and its source. The simulated
 clients check further properties, such as linearizability. The [table of mutants](../../simulation/mutants/README.md) shows which bugs each invariant catches.
 
-This page is generated. To update it, run `UPDATE_EXPECT=1 cargo test --workspace --test tidy`.
+This page is generated. To update it, run `UPDATE_EXPECT=1 cargo test -p carrack-tidy`.
 ";
 
 /// Returns the manual's invariants page for `sources` (pairs of path and text). Fails if the header comment of an

@@ -134,17 +134,12 @@ pub(crate) fn undeclared_files(roots: &[String], sources: &[(String, String)]) -
         let stem = path.trim_end_matches(".rs");
         let parent = stem.rsplit_once('/').map_or("", |(parent, _)| parent);
 
-        // `tests/tidy.rs` is a root that declares its modules inside an inline module with the same name.
         let is_root = roots.contains(&path) || stem.ends_with("/mod");
-        let directories = if is_root { vec![parent, stem] } else { vec![stem] };
+        let directory = if is_root { parent } else { stem };
 
         for declaration in file_tokens.windows(3).filter(|window| window[0].text == "mod" && window[2].text == ";") {
             let name = declaration[1].text;
-            pending.extend(
-                directories
-                    .iter()
-                    .flat_map(|directory| [format!("{directory}/{name}.rs"), format!("{directory}/{name}/mod.rs")]),
-            );
+            pending.extend([format!("{directory}/{name}.rs"), format!("{directory}/{name}/mod.rs")]);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Loads the mutants in `simulation/mutants` and applies their edits to source text. `tests/tidy.rs` includes this file
+//! Loads the mutants in `simulation/mutants` and applies their edits to source text. `tests/tidy` includes this file
 //! too.
 
 use std::{collections::BTreeMap, fs, path::Path};

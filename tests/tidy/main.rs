@@ -1,29 +1,23 @@
 //! Repository checks that the compiler cannot do: crate dependencies, file headers, names and attributes.
 //! The checks have their own tests with deliberate violations, to catch a check that never reports anything.
 
-mod tidy {
-    pub(crate) mod advisories;
-    pub(crate) mod attributes;
-    pub(crate) mod dependencies;
-    pub(crate) mod features;
-    pub(crate) mod files;
-    pub(crate) mod invariants;
-    pub(crate) mod layers;
-    pub(crate) mod links;
-    pub(crate) mod names;
-    pub(crate) mod readers;
-    pub(crate) mod scan;
-    pub(crate) mod stored;
-    pub(crate) mod tiers;
-}
+mod advisories;
+mod attributes;
+mod dependencies;
+mod features;
+mod files;
+mod invariants;
+mod layers;
+mod links;
+mod names;
+mod readers;
+mod scan;
+mod stored;
+mod tiers;
 
-// The mutant catalog is included as a file, because linking the simulator would replace this process's clock.
-#[path = "../simulation/src/cli/mutants/catalog.rs"]
+// The mutant catalog is included as a file, because this package must not depend on the simulator.
+#[path = "../../simulation/src/cli/mutants/catalog.rs"]
 mod mutants;
-
-use tidy::{
-    advisories, attributes, dependencies, features, files, invariants, layers, links, names, readers, stored, tiers,
-};
 
 #[track_caller]
 fn assert_no_violations(violations: &[String]) {
@@ -79,7 +73,7 @@ fn each_edit_of_a_mutant_matches_exactly_once_and_the_table_is_current() {
 #[test]
 fn the_page_of_invariants_is_current() {
     let page = invariants::page(&files::rust_sources()).unwrap();
-    expect_test::expect_file!["../docs/internals/invariants.md"].assert_eq(&page);
+    expect_test::expect_file!["../../docs/internals/invariants.md"].assert_eq(&page);
 }
 
 #[test]
