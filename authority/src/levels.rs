@@ -5,7 +5,7 @@
 // Everything new that is stored or sent needs a level here:
 // - Released types never change. Add a new command, record or nested variant at the END of its enum, because bincode
 //   encodes variants by index. A new field needs a new type.
-// - Levels 1 to 4 are released and frozen. Give each new feature a constant that equals `FIFTH`.
+// - Levels 1 to 5 are released and frozen. Give each new feature a constant that equals `SIXTH`.
 // - The behavior of `State::apply` is part of a level too, because every server, including older releases, must reach
 //   the same result. Gate any new behavior of an existing command, and any new record written next to an existing one,
 //   on `cluster.supports(LEVEL)` permanently.
@@ -170,7 +170,7 @@ pub const COMMON_NAMES: FeatureLevel = FOURTH;
 /// The feature level from which servers serve ACME.
 pub const ACME: FeatureLevel = FOURTH;
 
-/// Feature level 5: the changes to data formats and state machine behavior after commit 65ee528a.
+/// Feature level 5: the data formats and state machine behavior as of commit 7436bc23.
 const FIFTH: FeatureLevel = FeatureLevel(5);
 /// A former primary no longer extends or deletes the global tokens that its auth methods created.
 pub const FORMER_PRIMARY_LOGINS: FeatureLevel = FIFTH;
@@ -217,9 +217,12 @@ pub const OIDC_SIGN_IN: FeatureLevel = FIFTH;
 /// Agents can receive only the changes to the CRLs and to the revoked leaves.
 pub const LIST_DELTAS: FeatureLevel = FIFTH;
 
+/// Feature level 6: the changes to data formats and state machine behavior after commit 7436bc23.
+const SIXTH: FeatureLevel = FeatureLevel(6);
+
 impl FeatureLevel {
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = FIFTH;
+    pub const SUPPORTED: Self = SIXTH;
 }
 
 /// The variants that were added after [`FIRST`] to enums nested in commands and records, and to `Outcome`. The levels
