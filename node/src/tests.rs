@@ -23,6 +23,7 @@ mod nesting;
 mod oidc_methods;
 mod openapi;
 mod pattern_warnings;
+mod peer_reports;
 mod permissions;
 mod queries;
 mod revocation_reserve;

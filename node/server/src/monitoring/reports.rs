@@ -82,6 +82,12 @@ impl Reports {
         self.own_settings.get_or_init(|| settings);
     }
 
+    /// Stores the report of another server of this datacenter, and the channel on which it arrived.
+    pub fn receive_from_peer(&self, node: NodeId, channel: Channel, report: ReportResponse) {
+        let report = bounded_response(report);
+        lock(&self.peers).insert(node, (channel, report));
+    }
+
     /// Stores the report that `datacenter` sent to this server.
     pub fn receive(&self, state: &State, datacenter: &Name, report: DatacenterReport, now: Timestamp) {
         let report = DatacenterReport { datacenter: datacenter.to_string(), received_at_ms: now.0, ..bounded(report) };

@@ -20,7 +20,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, transport::Channel};
 
-use super::{bounded_response, datacenter_report, lock};
+use super::{datacenter_report, lock};
 use crate::{
     context::ServerContext,
     federation::{handback::hand_back, switchover::reattach_if_primary_moved, wan::WanChannels},
@@ -69,7 +69,7 @@ pub async fn poll_peers(context: &ServerContext) {
     let polls = others.map(|member| async move {
         let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
         match polled.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
-            Ok(report) => drop(lock(peers).insert(member.node, report)),
+            Ok((channel, report)) => context.reports().receive_from_peer(member.node, channel, report),
             // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
             // report.
             Err(error) => {
@@ -86,7 +86,7 @@ async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, Repo
     let request = ReportRequest { node_id: context.identity.node.0 };
     let response =
         ClusterClient::new(channel.clone()).report(request).await.map_err(|status| failure_reason(&status))?;
-    Ok((channel, bounded_response(response.into_inner())))
+    Ok((channel, response.into_inner()))
 }
 
 /// Returns the open channel to another server of this datacenter, or a new one.
