@@ -7,7 +7,7 @@ use regex::Regex;
 const AUTHORITY: &[&str] = &["authority/src"];
 const FRONT_ENDS: &[&str] = &["node/src/cli", "node/ui/src"];
 const HANDLERS: &[&str] = &["node/api/src/http"];
-const SERVICES: &[&str] = &["node/server/src/service"];
+const SERVICES: &[&str] = &["node/server/src/service", "node/server/src/status"];
 
 /// A pattern that the production code in some directories must not contain.
 struct Rule {

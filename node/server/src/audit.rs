@@ -57,7 +57,7 @@ use self::{
     retention::Deleted,
     writer::{Job, Writer},
 };
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 /// Maximum number of queued jobs. A queued change keeps two versions of the state in memory.
 const QUEUE_MAX: usize = 256;

@@ -49,9 +49,10 @@ use crate::{
         listener_leaf::ListenerLeaf,
         service::{IssuanceService, jwt_svid::JwtSvidIssuer},
     },
-    monitoring::{denial_history::DenialHistory, reports::Reports},
+    monitoring::denial_history::DenialHistory,
     reconciler::TaskErrors,
     service::login::oidc::SignInService,
+    status::reports::Reports,
 };
 
 /// The identity of this server and of its cluster.

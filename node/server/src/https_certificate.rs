@@ -13,7 +13,7 @@ use carrack_base::{
 use carrack_ports::{WallClock, error_chain::format_chain};
 use tokio::{sync::watch, time::sleep};
 
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 /// The files are polled, because inotify misses changes on network file systems and behind Kubernetes' symlinks.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);

@@ -33,8 +33,8 @@ use self::{
     wrapping_keys::WrappingKeys,
 };
 use crate::{
-    monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
+    status::reports::lock,
 };
 
 /// Interval between checks of a key file.

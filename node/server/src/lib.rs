@@ -8,7 +8,7 @@
 //! 3. [`service`] implements the other API operations.
 //! 4. [`reconciler`] runs background tasks. A task observes the replicated state, takes one step, and observes again.
 //!    Most of them are in [`leader`].
-//! 5. [`enroll`] admits new servers, [`federation`] connects datacenters, and [`monitoring`] reports problems.
+//! 5. [`enroll`] admits new servers, [`federation`] connects datacenters, and [`status`] reports problems.
 
 pub mod acme;
 pub mod agent_feed;
@@ -30,5 +30,6 @@ pub mod ports;
 pub mod reconciler;
 pub mod sealed_text;
 pub mod service;
+pub mod status;
 
 pub use self::ports::ServerPorts;

@@ -21,7 +21,6 @@ pub mod promotion;
 pub mod restore;
 pub mod rotation;
 pub mod service_names;
-pub mod status;
 pub mod switchover;
 
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_proto::server::ReportResponse;
-use carrack_server::{context::ServerContext, service::status::problems};
+use carrack_server::{context::ServerContext, status::problems};
 use expect_test::expect;
 use tonic::transport::Endpoint;
 

@@ -59,12 +59,10 @@ use carrack_server::{
         sign::{SERVER_CERTIFICATE_TTL, SignTask},
         survivor::SurvivorTask,
     },
-    monitoring::{
-        metrics_task::refresh_metrics,
-        reports::{self, settings::shared_values},
-    },
+    monitoring::metrics_task::refresh_metrics,
     reconciler::{Task, run},
     service::login::extension::ExtendLoginsTask,
+    status::reports::{self, settings::shared_values},
 };
 use tokio::sync::watch;
 

@@ -27,8 +27,8 @@ use carrack_server::{
     cluster::leadership_transfer::transfer_as_leader,
     context::ServerContext,
     leader::fence::handle_fence_request,
-    monitoring::reports::{has_recorded_key, server_report},
     reconciler::PROPOSE_TIMEOUT,
+    status::reports::{has_recorded_key, server_report},
 };
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};

@@ -12,7 +12,7 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_client::{ca::AgentLeaf, error_reason::ErrorReason, node::AgentSelf};
-use carrack_server::service::status::replica::ReplicaSummary;
+use carrack_server::status::replica::ReplicaSummary;
 use tokio::time::Instant;
 
 use super::{

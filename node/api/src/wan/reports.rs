@@ -17,7 +17,7 @@ use carrack_proto::{
         Kind, {self},
     },
 };
-use carrack_server::{context::ServerContext, federation::wan::ReplicaLog, monitoring::reports::datacenter_report};
+use carrack_server::{context::ServerContext, federation::wan::ReplicaLog, status::reports::datacenter_report};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{

@@ -21,7 +21,7 @@ use super::{
     problem::{Problem, ProblemType},
 };
 use crate::{
-    cluster::peer_calls, context::ServerContext, federation::forwarding::ForwardedRequest, monitoring::reports::lock,
+    cluster::peer_calls, context::ServerContext, federation::forwarding::ForwardedRequest, status::reports::lock,
 };
 
 /// The number of redeemed nonces that are remembered. Every nonce that is older than those is refused.

@@ -33,8 +33,8 @@ use tokio::{
 
 use crate::{
     context::ServerContext,
-    monitoring::reports::lock,
     reconciler::{PROPOSE_TIMEOUT, StepError},
+    status::reports::lock,
 };
 
 /// Minimum interval between two batches. A whole fleet reports a change at about the same time.

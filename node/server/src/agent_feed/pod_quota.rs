@@ -9,7 +9,7 @@ use std::{
 
 use carrack_authority::cluster::agent::ProvenPod;
 
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 #[derive(Clone, Copy)]
 pub struct PodLimits {

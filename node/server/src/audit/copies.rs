@@ -13,7 +13,7 @@ use carrack_base::{config::AuditSettings, log};
 use carrack_ports::Workers;
 use tokio::sync::mpsc;
 
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 /// Maximum number of lines that wait for one reader. Further lines are dropped from the copy.
 const QUEUE_MAX: usize = 4096;

@@ -13,7 +13,7 @@ use super::{
     AuditError,
     record::{LogName, Record},
 };
-use crate::{context::ServerContext, monitoring::reports::exchange::channel_to};
+use crate::{context::ServerContext, status::reports::exchange::channel_to};
 
 /// Timeout for reading one page from another server.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);

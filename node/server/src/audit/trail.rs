@@ -19,7 +19,7 @@ use super::{
     record::{Record, UNCHANGED},
     writer::Job,
 };
-use crate::{context::ServerContext, monitoring::reports::lock, service::login::oidc::description::person};
+use crate::{context::ServerContext, service::login::oidc::description::person, status::reports::lock};
 
 /// The audit policy for the requests to a route or gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use super::{
     retention,
     segments::Segments,
 };
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 /// The file with the Raft index up to which the audit log is complete, or has recorded its gaps.
 const CHECKPOINT: &str = "audit-checkpoint";

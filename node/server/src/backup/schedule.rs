@@ -28,8 +28,8 @@ use super::{
 };
 use crate::{
     context::ServerContext,
-    monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
+    status::reports::lock,
 };
 
 /// The minimum interval between two extra backups.

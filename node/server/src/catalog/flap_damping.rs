@@ -11,7 +11,7 @@ use carrack_authority::{
 };
 use tokio::time::Instant;
 
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 /// An agent is flapping if it reports a change of health this soon after the previous one.
 const FLAP_WINDOW: Duration = Duration::from_secs(30);

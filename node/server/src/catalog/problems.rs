@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::ReportOutcome;
 use crate::{
     context::ServerContext,
-    monitoring::reports::{lock, shorten},
+    status::reports::{lock, shorten},
 };
 
 /// A report that has waited for this long is a problem.

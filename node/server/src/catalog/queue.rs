@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::ReportError;
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 /// Maximum size of the updates in one command.
 const COMMAND_BYTES_MAX: usize = 32 << 10;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::quorum_check::name;
-use crate::{context::ServerContext, monitoring::reports::exchange::connect_to};
+use crate::{context::ServerContext, status::reports::exchange::connect_to};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the transfer before a shutdown. It is short, because the successor may be stopping too.

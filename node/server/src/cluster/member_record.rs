@@ -31,8 +31,8 @@ use tokio::time::Instant;
 use super::transport::{Transport, chain_pem};
 use crate::{
     enroll::bootstrap::served_ca_chain,
-    monitoring::reports::lock,
     reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
+    status::reports::lock,
 };
 
 /// The key type of server certificates. It is fixed, because carrack controls both ends of the connection.

@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::{
     context::ServerContext,
     federation::forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
-    monitoring::reports::exchange::channel_to,
+    status::reports::exchange::channel_to,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);

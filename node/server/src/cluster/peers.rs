@@ -20,7 +20,7 @@ use carrack_base::{log, tls::peer::PeerRefusal};
 use carrack_raft::ports::{PeerDirectory, PeerRejection};
 use uuid::Uuid;
 
-use crate::monitoring::reports::Reports;
+use crate::status::reports::Reports;
 
 /// Maximum number of servers with learned addresses: the known members, plus as many again that joined while this
 /// server was down.

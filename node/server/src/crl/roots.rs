@@ -23,8 +23,8 @@ use futures::future::{BoxFuture, FutureExt};
 use super::commit;
 use crate::{
     context::ServerContext,
-    monitoring::reports::lock,
     reconciler::{ItemFailures, Step, StepError, Task, TaskScope},
+    status::reports::lock,
 };
 
 /// Interval between checks whether a signed CRL is old enough to be published.

@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status, transport::Channel};
 
 use super::join_secret::JoinSecret;
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 /// Timeout of a DNS lookup, and of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

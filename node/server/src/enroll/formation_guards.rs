@@ -22,8 +22,8 @@ use futures::future::{BoxFuture, FutureExt};
 use super::formation_client::resolve;
 use crate::{
     context::ServerContext,
-    monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
+    status::reports::lock,
 };
 
 /// Interval between lookups of the formation addresses, whose DNS records can change.

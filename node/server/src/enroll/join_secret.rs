@@ -28,8 +28,8 @@ use futures::future::{BoxFuture, FutureExt};
 use tonic::Status;
 
 use crate::{
-    monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope, propose},
+    status::reports::lock,
 };
 
 /// Minimum length of the secret. Anyone who receives a proof can test guesses offline, so a password is not enough.

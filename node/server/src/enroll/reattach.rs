@@ -18,8 +18,8 @@ use futures::future::{BoxFuture, FutureExt};
 
 use super::join_primary::{JoinPrimaryError, PrimaryContact};
 use crate::{
-    monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
+    status::reports::lock,
 };
 
 /// The delay before an unreachable primary is contacted again.

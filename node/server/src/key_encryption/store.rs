@@ -23,7 +23,7 @@ use carrack_proto::stored::{
 };
 use zeroize::Zeroizing;
 
-use crate::monitoring::reports::lock;
+use crate::status::reports::lock;
 
 pub(super) const DATA_KEY_BYTES: usize = 32;
 /// An upper bound on the encoded size of one slot, without its contents.

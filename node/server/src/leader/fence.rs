@@ -38,8 +38,8 @@ use tonic::{Code, Status, transport::Channel};
 
 use crate::{
     context::ServerContext,
-    monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
+    status::reports::lock,
 };
 
 /// The leader task that fences lost servers.

@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{context::ServerContext, monitoring::reports::workers::WorkerProblem};
+use crate::{context::ServerContext, status::reports::workers::WorkerProblem};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 const READ_TIMEOUT: Duration = Duration::from_secs(5);

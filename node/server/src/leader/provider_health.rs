@@ -22,8 +22,8 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 
 use crate::{
-    monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope, propose},
+    status::reports::lock,
 };
 
 /// Interval between provider health checks. It is short enough to renew a token with a TTL of one minute.

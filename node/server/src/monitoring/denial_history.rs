@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use carrack_authority::time::Timestamp;
 
-use super::reports::lock;
+use crate::status::reports::lock;
 
 pub const MINUTES: usize = 60;
 

@@ -20,8 +20,12 @@ use carrack_base::{
 use carrack_raft::{Role, Status};
 use tokio::{sync::watch, time::Instant};
 
-use super::{alerts, capacity::CapacityWarnings, supplied_certificates};
-use crate::{acme, cluster::clock_problems, context::ServerContext};
+use crate::{
+    acme,
+    cluster::clock_problems,
+    context::ServerContext,
+    status::{alerts, capacity::CapacityWarnings, supplied_certificates},
+};
 
 /// The refresh interval of metrics that are not updated by events. It is half of a typical scrape interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

@@ -38,8 +38,8 @@ use crate::{
     context::ServerContext,
     issuance::service::halt_unknown_reason,
     leader::rotate::ROTATE,
-    monitoring::{self, alerts, meshes, waits::descriptions::describe},
     service::ServiceError,
+    status::{self, alerts, meshes, waits::descriptions::describe},
 };
 
 /// Maximum number of certificates that the status lists, per retired root, as not renewed by any agent.
@@ -67,7 +67,7 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
 
     let roots = alerts::compromised_roots(server, state).into_iter().map(|root| root.problem);
     let others = exposure::problems(state).into_iter().chain(meshes::problems(server, state));
-    let others = others.chain(monitoring::waits::problems(server, state).into_iter().filter(is_party_problem));
+    let others = others.chain(status::waits::problems(server, state).into_iter().filter(is_party_problem));
     status.trust_problems = Some(roots.chain(others.map(|problem| problem.message)).collect());
 
     status.leader = remote_leader_name(server, state);
@@ -130,7 +130,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
         .then(|| Some(state.roots().linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
         .flatten(),
         server_roots: state.roots().server().bundle().iter().map(|root| server_root(state, root)).collect(),
-        open_waits: waits(state, now, presence).iter().map(|wait| monitoring::waits::entry(state, wait, now)).collect(),
+        open_waits: waits(state, now, presence).iter().map(|wait| status::waits::entry(state, wait, now)).collect(),
         log_time: now.to_string(),
     })
 }

@@ -23,8 +23,8 @@ use self::exposure::company_root_warning;
 use super::{crl::emergency_warning, login::method_secret::MethodSecret};
 use crate::{
     leader::compromise::compromise_rotation,
-    monitoring::alerts::remote_removal_advice,
     service::{ServiceError, Session},
+    status::alerts::remote_removal_advice,
 };
 
 /// Revokes a compromised server of any datacenter. Runs in the primary, and is idempotent.

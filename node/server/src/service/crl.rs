@@ -223,7 +223,7 @@ pub(super) fn emergency_warning(state: &State, now: Timestamp) -> Option<String>
 }
 
 /// Returns the problems with the set of CRLs.
-pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
+pub(crate) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.revocation().has_crl_subscribers(state.cluster()) {
         return problems;

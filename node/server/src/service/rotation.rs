@@ -37,8 +37,8 @@ use self::cross_signing::{probe_cross_signing, provider_accepts_next_root, will_
 use super::compromise::exposure::key_id;
 use crate::{
     acme,
-    monitoring::{lingering_leaves::long_lived_under, meshes::rotation_warnings, waits},
     service::{ServiceError, Session},
+    status::{lingering_leaves::long_lived_under, meshes::rotation_warnings, waits},
 };
 
 /// The field and the CLI flag that allow a rotation without cross-signing, as error messages name them.

@@ -11,11 +11,8 @@ use carrack_server::{
         federation_token::{ExternalAddresses, create_federation_token_via},
         one_time_token::TOKEN_TTL_DEFAULT,
     },
-    service::{
-        Session, address_warnings, promotion,
-        status::federation::{datacenter, secondary},
-        switchover,
-    },
+    service::{Session, address_warnings, promotion, switchover},
+    status::federation::{datacenter, secondary},
 };
 use zeroize::Zeroizing;
 

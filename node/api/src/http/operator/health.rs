@@ -15,13 +15,12 @@ use carrack_base::telemetry::{
     prometheus_text::MetricsFormat,
 };
 use carrack_client::{node::MetricsSummary, value::Text};
-use carrack_server::{
-    monitoring::{alerts, reports::settings},
-    service::status::{
-        federation::time_since_last_reports,
-        problems,
-        readiness::{is_shared, not_ready_reasons},
-    },
+use carrack_server::status::{
+    alerts,
+    federation::time_since_last_reports,
+    problems,
+    readiness::{is_shared, not_ready_reasons},
+    reports::settings,
 };
 use tokio::time::Instant;
 

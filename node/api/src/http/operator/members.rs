@@ -12,7 +12,7 @@ use carrack_client::{
 use carrack_server::{
     cluster::{leadership_transfer, quorum_check::RemainingVoters},
     enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
-    service::status::{members, replica::ReplicaSummary},
+    status::{members, replica::ReplicaSummary},
 };
 use tokio::time::Instant;
 use zeroize::Zeroizing;

@@ -6,7 +6,7 @@ use carrack_client::{
     node::GossipMember,
 };
 pub(crate) use carrack_server::cluster::quorum_check::name;
-use carrack_server::service::status::replica::ReplicaSummary;
+use carrack_server::status::replica::ReplicaSummary;
 
 use super::agent_self::{
     MemberStatus, VERSION, {self},

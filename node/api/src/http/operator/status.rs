@@ -1,7 +1,7 @@
 //! `GET /v1/carrack/status`
 
 use carrack_client::status::StatusResponse;
-use carrack_server::service::{Session, status};
+use carrack_server::{service::Session, status};
 
 use crate::http::{request::context::RequestContext, response::Reply};
 

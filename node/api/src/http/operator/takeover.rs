@@ -18,9 +18,9 @@ use carrack_server::{
         ca_config::lost_keys,
         promotion::{losses, plan_warnings, warnings, with_limit_warnings},
         rotation::parse_pause_before,
-        status::federation::last_contact,
         switchover,
     },
+    status::federation::last_contact,
 };
 use zeroize::Zeroizing;
 

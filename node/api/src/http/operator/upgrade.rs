@@ -6,7 +6,7 @@ use carrack_authority::{
     plan::upgrade::{UpgradeProgress, upgrade},
 };
 use carrack_client::{cluster::EmptyRequest, status::UpgradeStatus};
-use carrack_server::service::status::upgrade_status;
+use carrack_server::status::upgrade_status;
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 

@@ -21,7 +21,8 @@ use carrack_client::{Operation, warning::Warning};
 use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use carrack_server::{
     audit::trail::{AuditAction, RequestTrail},
-    service::{catalog::CatalogReader, pattern_warnings, status::readiness::superseded_problem},
+    service::{catalog::CatalogReader, pattern_warnings},
+    status::readiness::superseded_problem,
 };
 use futures::future::{BoxFuture, select_all};
 use serde::Serialize;

@@ -3,7 +3,7 @@
 
 use axum::http::StatusCode;
 use carrack_client::vault::VaultHealth;
-use carrack_server::service::status::{readiness::not_ready_reasons, replica::ReplicaSummary};
+use carrack_server::status::{readiness::not_ready_reasons, replica::ReplicaSummary};
 
 use super::super::{error::HttpError, request::context::RequestContext, response::ResponseBuilder};
 use crate::http::response::Reply;

@@ -15,7 +15,7 @@ use carrack_client::ca::{
     PHASE_ABANDONING, PHASE_ACTIVATED, PHASE_CROSS_SIGNING, PHASE_GENERATING, RotationWait, WaitKind as Cause,
 };
 
-use crate::monitoring::{meshes, pod_names::append_pod_names, waits::descriptions::describe};
+use crate::status::{meshes, pod_names::append_pod_names, waits::descriptions::describe};
 
 /// Returns the name of the rotation's current phase.
 pub(super) fn phase(state: &State, rotation: &Rotation, is_paused: bool, plan: &RotationPlan) -> &'static str {

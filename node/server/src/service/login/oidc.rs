@@ -27,9 +27,9 @@ use super::{
 };
 use crate::{
     context::ServerContext,
-    monitoring::reports::lock,
     sealed_text::{KeyPurpose, TextKeyCache},
     service::{ServiceError, Session},
+    status::reports::lock,
 };
 
 /// The components that all sign-ins on one server share.

@@ -11,8 +11,8 @@ use carrack_client::warning::{Warning, WarningCode};
 
 use super::{Mode, active_root};
 use crate::{
-    monitoring::reports::post_quantum::readiness,
     service::{ServiceError, Session},
+    status::reports::post_quantum::readiness,
 };
 
 /// The query parameter that confirms the change. Older servers ignore it, so a client can always send it.

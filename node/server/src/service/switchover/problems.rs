@@ -7,7 +7,7 @@ use carrack_authority::{
 };
 use carrack_base::telemetry::problems::ProblemCode as Code;
 
-use crate::{context::ServerContext, service::status};
+use crate::{context::ServerContext, status};
 
 /// The problems of trust that depend on records that only the primary has. A switchover would hide them.
 const UNREPLICATED_PROBLEMS: [Code; 7] = [

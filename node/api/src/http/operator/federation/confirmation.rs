@@ -11,8 +11,8 @@ use carrack_authority::{
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
 use carrack_server::{
-    monitoring::reports::exchange::poll_peers,
-    service::{Session, status::federation::last_contact},
+    service::Session,
+    status::{federation::last_contact, reports::exchange::poll_peers},
 };
 use tokio::time::{Instant, sleep, timeout};
 

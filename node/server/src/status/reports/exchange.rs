@@ -38,6 +38,16 @@ const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_secs(45);
 /// The tables whose replication `ca halt` and the revocation commands wait for.
 const CONFIRMED_TABLES: [Table; 3] = [Table::Ca, Table::Revocations, Table::RevokedIssuers];
 
+#[derive(Debug, thiserror::Error)]
+enum PollError {
+    #[error(transparent)]
+    Connect(#[from] tonic::transport::Error),
+    #[error("{reason}")]
+    Failed { reason: String },
+    #[error("the server did not respond in time")]
+    Timeout,
+}
+
 /// Exchanges reports until the server stops.
 pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
     let polling = async {
@@ -68,11 +78,12 @@ pub async fn poll_peers(context: &ServerContext) {
     let others = applied.state.cluster().members().filter(|member| member.node != context.identity.node);
     let polls = others.map(|member| async move {
         let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
-        match polled.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+        match polled.unwrap_or(Err(PollError::Timeout)) {
             Ok((channel, report)) => context.reports().receive_from_peer(member.node, channel, report),
             // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
             // report.
             Err(error) => {
+                let error = format_chain(&error);
                 log::debug!(server = %member.name, error, "cannot fetch a peer server's status report");
                 lock(peers).remove(&member.node);
             }
@@ -81,11 +92,13 @@ pub async fn poll_peers(context: &ServerContext) {
     join_all(polls).await;
 }
 
-async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, ReportResponse), String> {
-    let channel = channel_to(context, member).await.map_err(|error| format_chain(&error))?;
+async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, ReportResponse), PollError> {
+    let channel = channel_to(context, member).await?;
     let request = ReportRequest { node_id: context.identity.node.0 };
-    let response =
-        ClusterClient::new(channel.clone()).report(request).await.map_err(|status| failure_reason(&status))?;
+    let response = ClusterClient::new(channel.clone())
+        .report(request)
+        .await
+        .map_err(|status| PollError::Failed { reason: failure_reason(&status) })?;
     Ok((channel, response.into_inner()))
 }
 

@@ -25,12 +25,12 @@ pub fn problems(state: &State) -> impl Iterator<Item = Problem> {
 
 /// Logs a warning when a table becomes nearly full.
 #[derive(Default)]
-pub(super) struct CapacityWarnings {
+pub(crate) struct CapacityWarnings {
     logged: BTreeSet<&'static str>,
 }
 
 impl CapacityWarnings {
-    pub(super) fn observe(&mut self, state: &State) {
+    pub(crate) fn observe(&mut self, state: &State) {
         let previous = std::mem::take(&mut self.logged);
 
         for (table, count) in nearly_full_tables(state) {

@@ -10,7 +10,7 @@ use carrack_authority::{
     time::{Timestamp, format_short_duration},
 };
 
-use crate::monitoring::meshes;
+use crate::status::meshes;
 
 pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
     match &wait.detail {

@@ -1,12 +1,24 @@
-//! A server's status overview and its list of problems. They use only local state, and need no quorum.
+//! A server's status overview, its readiness and its list of problems. They use only local state and the [`reports`] of
+//! other servers, and need no quorum.
+//!
+//! [`problems::list`] calls every detector. A detector that belongs to one feature stays in that feature's module.
 
+pub mod alerts;
+pub mod capacity;
 pub mod federation;
 mod integration_problems;
+pub mod lingering_leaves;
+pub mod meshes;
+pub(crate) mod pod_names;
+mod postdated_leaves;
 pub mod problems;
 pub mod readiness;
 pub mod replica;
+pub mod reports;
 mod snapshot_transfers;
+pub mod supplied_certificates;
 mod takeover;
+pub(crate) mod waits;
 
 use carrack_authority::{
     State,
@@ -26,7 +38,6 @@ use crate::{
     cluster::quorum_check::name as server_name,
     context::ServerContext,
     leader::{publish_server_ca, reviewer_tokens, service_accounts},
-    monitoring::reports,
 };
 
 /// The background tasks for logins. Their errors are not reported as CA errors.

@@ -78,7 +78,7 @@ fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificat
 }
 
 /// Returns the supplied certificates in this server's files. Only the leader monitors those of the CA provider.
-pub(super) fn local(context: &ServerContext) -> Vec<WatchedCertificate> {
+pub(crate) fn local(context: &ServerContext) -> Vec<WatchedCertificate> {
     let https = context.https_certificate.as_ref().and_then(|https| https.identity.file_validity());
     let https = https.map(|period| WatchedCertificate::new(CertificateKind::Https, &context.identity.name, period));
 

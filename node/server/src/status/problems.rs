@@ -18,20 +18,21 @@ use carrack_base::telemetry::{
 };
 use carrack_raft::rejoin_instructions;
 
-use super::{federation, integration_problems, readiness, replica::ReplicaSummary, takeover};
+use super::{
+    alerts, capacity, federation, integration_problems, lingering_leaves, meshes,
+    pod_names::append_pod_names,
+    readiness,
+    replica::ReplicaSummary,
+    reports::{self, settings},
+    supplied_certificates, takeover, waits,
+};
 use crate::{
     agent_feed::{connections::ClonedAgent, overdue_agents::OverdueAgent},
     cluster::{clock_problems, leaderless, quorum_check::name as server_name},
     context::ServerContext,
     issuance::renewal_loops,
     leader::rotate::ROTATE,
-    monitoring::{
-        alerts, capacity, lingering_leaves, meshes,
-        metrics_task::watched_certificates,
-        pod_names::append_pod_names,
-        reports::{self, settings},
-        supplied_certificates, waits,
-    },
+    monitoring::metrics_task::watched_certificates,
     service::{
         compromise::exposure::{self, revoked_issuer_advice},
         login::{jwt_warnings, namespace_references},
