@@ -23,7 +23,10 @@ use super::{
     pod_names::append_pod_names,
     readiness,
     replica::ReplicaSummary,
-    reports::{self, settings},
+    reports::{
+        server_problems::{Section, ServerProblems},
+        settings,
+    },
     supplied_certificates, takeover, waits,
 };
 use crate::{
@@ -79,20 +82,13 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(meshes::problems(context, state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
 
+    let mut server_problems = ServerProblems::new(context, state);
     problems.extend(takeover::problems(state));
     problems.extend(Code::SwitchoverUnfinished.each(switchover::problems::in_federation(context, state)));
-    problems.extend(Code::SecondPrimary.each(reports::second_primary_problems(context, state)));
-    problems.extend(Code::PromotionRefused.each(reports::refused_promotion_problems(context, state)));
-    problems.extend(Code::RevocationLost.each(reports::lost_revocation_problems(context, state)));
+    problems.extend(server_problems.list(Section::Recovery));
     problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.reports().unlisted_members())));
 
-    problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));
-    problems.extend(Code::WrappingKeyUnavailable.each(reports::wrapping_key_problems(context, state)));
-    problems.extend(Code::WrappingKeyExposed.each(reports::exposed_wrapping_key_problems(context, state)));
-    problems.extend(Code::KeysNotEncrypted.each(reports::plaintext_keys_problems(context, state)));
-    problems.extend(Code::PodSignerFailing.each(reports::pod_signer_problems(context, state)));
-    problems.extend(Code::AuditFailing.each(reports::audit_problems(context, state)));
-    problems.extend(Code::AuditOverflow.each(reports::audit_retention_problems(context, state)));
+    problems.extend(server_problems.list(Section::Server));
 
     problems.extend(Code::SettingsMismatch.each(settings::mismatches(context, state)));
     problems.extend(Code::AnonymousPrivileged.each(privileged_anonymous_token(state)));
@@ -127,11 +123,8 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::CertificateExpiring.each(overdue_certificates(state, context.now())));
     let stored = supplied_certificates::problems(&supplied_certificates::stored(context, state), context.now());
     problems.extend(Code::SuppliedCertificateExpiring.each(stored));
-    problems.extend(Code::SuppliedCertificateExpiring.each(reports::supplied_certificate_problems(context, state)));
+    problems.extend(server_problems.list(Section::Clients));
 
-    problems.extend(Code::AgentFilesFailing.each(reports::agent_files_problems(context, state)));
-    problems.extend(Code::CatalogOutdated.each(reports::catalog_problems(context, state)));
-    problems.extend(Code::ServerNotIssuing.each(reports::issuing_problems(context, state)));
     if awaits_every_agent(state) {
         problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state, context.now())));
     } else {

@@ -7,6 +7,7 @@
 pub mod exchange;
 pub mod post_quantum;
 pub mod refused_claims;
+pub(super) mod server_problems;
 pub mod settings;
 pub mod workers;
 
@@ -26,7 +27,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_base::config::key_encryption::{OFF, WRAPPING_KEY};
+use carrack_base::config::key_encryption::OFF;
 use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, ServerSettings};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -196,15 +197,6 @@ fn own_key_exposure(context: &ServerContext) -> Option<String> {
     context.key_encryption.as_ref()?.exposure_problem()
 }
 
-/// Returns one problem for each server of this datacenter whose wrapping key can be used without its credentials.
-pub fn exposed_wrapping_key_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    if state.cluster().supports(KEY_EXPOSURE_REPORTS) {
-        server_problems(context, state, |report| report.exposed_wrapping_key_problem.clone())
-    } else {
-        own_key_exposure(context).into_iter().collect()
-    }
-}
-
 fn own_key_encryption(context: &ServerContext) -> Option<String> {
     Some(context.key_encryption.as_ref()?.active_backend()?.as_str().into())
 }
@@ -218,30 +210,6 @@ pub fn key_encryption(context: &ServerContext, node: NodeId) -> Option<String> {
         lock(&context.reports().peers).get(&node)?.1.key_encryption.clone()
     };
     Some(backend.unwrap_or_else(|| OFF.into()))
-}
-
-/// Returns one problem for each server of this datacenter that could not decrypt its private keys after a restart.
-pub fn wrapping_key_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.wrapping_key_problem.clone())
-}
-
-/// Returns the problems with plaintext keys in a datacenter that uses key encryption.
-pub fn plaintext_keys_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    let mut problems = server_problems(context, state, |report| report.plaintext_keys_problem.clone());
-
-    let responding = state
-        .cluster()
-        .members()
-        .filter_map(|member| Some((member.name.as_str(), key_encryption(context, member.node)?)));
-    let (plaintext, encrypted): (Vec<_>, Vec<_>) = responding.partition(|(_, backend)| backend == OFF);
-    if !plaintext.is_empty() && !encrypted.is_empty() {
-        problems.push(format!(
-            "some servers encrypt their private keys, but these do not: {}. A copy of one of their disks still \
-             compromises the CA; set {WRAPPING_KEY} on every server",
-            Vec::from_iter(plaintext.into_iter().map(|(name, _)| name)).join(", ")
-        ));
-    }
-    problems
 }
 
 fn issuing_problem(context: &ServerContext) -> Option<String> {
@@ -264,32 +232,16 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
     };
 
     let mut since = lock(&context.reports().not_issuing_since);
-    *since = problem.as_ref().map(|_| since.unwrap_or_else(Instant::now));
-    problem.filter(|_| since.is_some_and(|since| since.elapsed() >= NOT_ISSUING_GRACE))
-}
+    if problem.is_none() {
+        *since = None;
+        return None;
+    }
 
-/// Returns one problem for each other server of this datacenter that responds, but cannot issue certificates.
-pub fn issuing_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    let peers = lock(&context.reports().peers);
-    let problem = |member: &Arc<Member>| {
-        Some(format!("on server {}, {}", member.name, peers.get(&member.node)?.1.issuing_problem.as_ref()?))
-    };
-    state.cluster().members().filter(|member| !member.is_leaving).filter_map(problem).collect()
-}
-
-/// Returns one problem for each server of this datacenter with a certificate file that is about to expire.
-pub fn supplied_certificate_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.supplied_certificate_problem.clone())
-}
-
-/// Returns one problem for each server of this datacenter with agents whose certificate files or reload hooks fail.
-pub fn agent_files_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.agent_files_problem.clone())
-}
-
-/// Returns one problem for each server of this datacenter that refuses or delays the instances of its agents.
-pub fn catalog_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.catalog_problem.clone())
+    let failing_since = since.get_or_insert_with(Instant::now);
+    if failing_since.elapsed() < NOT_ISSUING_GRACE {
+        return None;
+    }
+    problem
 }
 
 fn second_primary_problem(context: &ServerContext) -> Option<String> {
@@ -303,57 +255,6 @@ fn second_primary_problem(context: &ServerContext) -> Option<String> {
              (docs/runbooks/two-primaries.md)"
         )
     })
-}
-
-/// Returns the leader's problem with another datacenter that was promoted too.
-pub fn second_primary_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.second_primary_problem.clone())
-}
-
-/// Returns one problem for each server of this datacenter that has recently sent or received a refused promotion claim.
-pub fn refused_promotion_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.refused_promotion_problem.clone())
-}
-
-/// Returns one problem for each server of this datacenter with an agent that knows of a lost revocation.
-pub fn lost_revocation_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.lost_revocation_problem.clone())
-}
-
-/// Returns one problem for each server of this datacenter whose scheduled backups fail or are overdue.
-pub fn backup_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.backup_problem.clone())
-}
-
-/// Returns one problem for each server of this datacenter that cannot write its audit log.
-pub fn audit_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.audit_problem.clone())
-}
-
-/// Returns one problem for each server of this datacenter whose audit log has deleted recent records.
-pub fn audit_retention_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.audit_retention_problem.clone())
-}
-
-/// Returns the leader's problem with pod certificates.
-pub fn pod_signer_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    server_problems(context, state, |report| report.pod_signer_problem.clone())
-}
-
-fn server_problems(
-    context: &ServerContext,
-    state: &State,
-    select: fn(&ReportResponse) -> Option<String>,
-) -> Vec<String> {
-    let problems = state.cluster().members().filter_map(|member| {
-        let problem = if member.node == context.identity.node {
-            select(&server_report(context))
-        } else {
-            select(&lock(&context.reports().peers).get(&member.node)?.1)
-        };
-        Some(format!("on server {}, {}", member.name, problem?))
-    });
-    problems.collect()
 }
 
 /// Returns this datacenter's report for another datacenter.
@@ -427,20 +328,12 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
 fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.settings = settings::select(&response.settings, Scope::Datacenter);
     response.datacenters = response.datacenters.into_iter().take(DATACENTERS_MAX).map(bounded).collect();
-    response.backup_problem = response.backup_problem.as_deref().map(shorten);
-    response.audit_problem = response.audit_problem.as_deref().map(shorten);
-    response.audit_retention_problem = response.audit_retention_problem.as_deref().map(shorten);
-    response.second_primary_problem = response.second_primary_problem.as_deref().map(shorten);
-    response.refused_promotion_problem = response.refused_promotion_problem.as_deref().map(shorten);
-    response.lost_revocation_problem = response.lost_revocation_problem.as_deref().map(shorten);
-    response.supplied_certificate_problem = response.supplied_certificate_problem.as_deref().map(shorten);
-    response.agent_files_problem = response.agent_files_problem.as_deref().map(shorten);
-    response.catalog_problem = response.catalog_problem.as_deref().map(shorten);
-    response.issuing_problem = response.issuing_problem.as_deref().map(shorten);
+    response.rotation_error = response.rotation_error.as_deref().map(shorten);
     response.key_encryption = response.key_encryption.as_deref().map(shorten);
-    response.wrapping_key_problem = response.wrapping_key_problem.as_deref().map(shorten);
-    response.exposed_wrapping_key_problem = response.exposed_wrapping_key_problem.as_deref().map(shorten);
-    response.plaintext_keys_problem = response.plaintext_keys_problem.as_deref().map(shorten);
-    response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
+
+    for field in server_problems::fields() {
+        let problem = field(&mut response);
+        *problem = problem.as_deref().map(shorten);
+    }
     response
 }
