@@ -3,12 +3,10 @@
 //! Full disks on a majority of the servers would take the datacenter down, so commands that add records are rejected
 //! before that happens. Commands that keep the datacenter running or that free space are still accepted.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::id::NodeId;
+use parking_lot::Mutex;
 
 /// The disk space shortage that each server last reported. A report stays in effect while its server is down.
 #[derive(Default)]
@@ -18,18 +16,18 @@ impl DiskShortages {
     /// Records a server's description of its disk space shortage. An empty string means no shortage. Returns `true` if
     /// a shortage began or ended.
     pub(crate) fn record(&self, node: NodeId, shortage: String) -> bool {
-        let mut shortages = self.lock();
+        let mut shortages = self.0.lock();
         if shortage.is_empty() { shortages.remove(&node).is_some() } else { shortages.insert(node, shortage).is_none() }
     }
 
     /// Returns the disk space shortage that `node` reported, if any.
     pub(crate) fn for_node(&self, node: NodeId) -> Option<String> {
-        self.lock().get(&node).cloned()
+        self.0.lock().get(&node).cloned()
     }
 
     /// Returns every server that is short of disk space, with the description it reported.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, String> {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     /// Returns the reason why new records are rejected, or `None` if a majority of the voters has enough disk space.
@@ -38,7 +36,7 @@ impl DiskShortages {
         voters: &BTreeSet<NodeId>,
         name: impl Fn(NodeId) -> String,
     ) -> Option<String> {
-        let shortages = self.lock();
+        let shortages = self.0.lock();
         let descriptions: Vec<String> = shortages
             .iter()
             .filter(|(node, _)| voters.contains(node))
@@ -57,12 +55,7 @@ impl DiskShortages {
 
     /// Drops the reports of servers that are no longer members.
     pub(crate) fn retain_members(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.lock().retain(|node, _| is_member(*node));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        // Lock poisoning is harmless: each update is a single map operation.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().retain(|node, _| is_member(*node));
     }
 }
 

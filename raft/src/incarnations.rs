@@ -10,12 +10,13 @@ mod metadata;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use carrack_authority::id::NodeId;
 use carrack_ports::{Entropy, Files, Workers};
 use carrack_proto::stored::v1::{self, Incarnation, KnownIncarnation};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::file::IncarnationsFileError;
@@ -151,7 +152,7 @@ impl IncarnationTracker {
 
     /// Returns the recorded incarnation of another server.
     pub(crate) fn known(&self, node: u64) -> Option<KnownIncarnation> {
-        self.lock_state().content.others.get(&node).copied()
+        self.state.lock().content.others.get(&node).copied()
     }
 
     /// Returns the recorded incarnation of `peer` that `claim` would replace.
@@ -161,18 +162,18 @@ impl IncarnationTracker {
 
     /// Returns the recorded incarnations of all other servers.
     fn all_known(&self) -> BTreeMap<u64, KnownIncarnation> {
-        self.lock_state().content.others.clone()
+        self.state.lock().content.others.clone()
     }
 
     /// Returns the reason why this server is excluded from the cluster, or `None` if it is not.
     pub(crate) fn exclusion_reason(&self) -> Option<String> {
-        self.lock_state().content.refusal.clone()
+        self.state.lock().content.refusal.clone()
     }
 
     /// Clears this server's exclusion during single-server recovery, when no server with newer data remains.
     pub(crate) async fn clear_exclusion(&self) -> Result<(), IncarnationsFileError> {
         // Clear the in-memory value first, because `update_and_persist` preserves an exclusion that it finds there.
-        if self.lock_state().content.refusal.take().is_some() {
+        if self.state.lock().content.refusal.take().is_some() {
             tracing::warn!(
                 "recovering as the only server: this server is no longer excluded from the cluster, and its state \
                  is now authoritative for the datacenter"
@@ -189,13 +190,13 @@ impl IncarnationTracker {
     /// Returns the excluded peers with the reason: those that this server rejects and those that reported their own
     /// exclusion.
     pub(crate) fn excluded_peers(&self) -> BTreeMap<NodeId, String> {
-        let state = self.lock_state();
+        let state = self.state.lock();
         state.withdrawn.iter().chain(&state.refused).map(|(node, reason)| (*node, reason.clone())).collect()
     }
 
     /// Returns an error message if the servers' states have diverged and no majority shows which state is correct.
     pub(crate) fn unresolved_divergence(&self) -> Option<String> {
-        self.lock_state().unresolved_divergence.clone()
+        self.state.lock().unresolved_divergence.clone()
     }
 
     /// Wakes the announcement task, so that it sends an update to the other servers.
@@ -209,7 +210,7 @@ impl IncarnationTracker {
         let durable_index = index.min(self.published.current().index);
         // Update only the same incarnation. An earlier one had fewer entries, and a later one reports its own log
         // position.
-        if let Some(known) = self.lock_state().content.others.get_mut(&node).filter(|known| known.start == start) {
+        if let Some(known) = self.state.lock().content.others.get_mut(&node).filter(|known| known.start == start) {
             known.durable_index = known.durable_index.max(durable_index);
         }
     }
@@ -306,7 +307,7 @@ impl IncarnationTracker {
         });
 
         // Log only the first message, because each comparison names a different log index.
-        let before = std::mem::replace(&mut self.lock_state().unresolved_divergence, undecided.clone());
+        let before = std::mem::replace(&mut self.state.lock().unresolved_divergence, undecided.clone());
         if let (None, Some(text)) = (before, undecided) {
             tracing::error!("{text}");
         }
@@ -321,7 +322,7 @@ impl IncarnationTracker {
             );
             if *node == self.me {
                 self.exclude_self(text).await;
-            } else if self.lock_state().withdrawn.insert(*node, text.clone()).is_none() {
+            } else if self.state.lock().withdrawn.insert(*node, text.clone()).is_none() {
                 tracing::error!("{text}");
             }
         }
@@ -333,7 +334,7 @@ impl IncarnationTracker {
         }
 
         tracing::error!("{text}");
-        self.lock_state().content.refusal = Some(text.clone());
+        self.state.lock().content.refusal = Some(text.clone());
 
         // Announce the exclusion to the other servers.
         self.announcement_due.notify_one();
@@ -345,7 +346,7 @@ impl IncarnationTracker {
     /// Records the exclusion reason that a peer reported about itself. An empty string means that the peer is not
     /// excluded.
     fn record_peer_exclusion(&self, from: NodeId, refusal: String) {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         if refusal.is_empty() {
             state.withdrawn.remove(&from);
         } else if state.withdrawn.insert(from, refusal.clone()).is_none() {
@@ -377,7 +378,7 @@ impl IncarnationTracker {
 
     /// Persists that another server has recorded this server's current incarnation.
     async fn mark_announced(&self) -> Result<(), IncarnationsFileError> {
-        if self.exclusion_reason().is_some() || self.lock_state().content.is_announced {
+        if self.exclusion_reason().is_some() || self.state.lock().content.is_announced {
             return Ok(());
         }
         self.update_and_persist(|content| content.is_announced = true).await
@@ -386,7 +387,7 @@ impl IncarnationTracker {
     /// Drops the records of servers that are no longer members, and persists pending changes.
     async fn retain_members(&self, is_member: impl Fn(u64) -> bool) -> Result<(), IncarnationsFileError> {
         {
-            let mut state = self.lock_state();
+            let mut state = self.state.lock();
             state.refused.retain(|node, _| is_member(node.0));
             state.withdrawn.retain(|node, _| is_member(node.0));
         }
@@ -394,15 +395,10 @@ impl IncarnationTracker {
         self.update_and_persist(|content| content.others.retain(|node, _| is_member(*node))).await
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, TrackerState> {
-        // Lock poisoning is harmless: each update is a single operation on a map or a field.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns `true` if `claim` is the incarnation already recorded for `peer`. Fails if the peer has lost
     /// acknowledged data.
     fn is_known(&self, peer: NodeId, claim: &IncarnationClaim) -> Result<bool, IncarnationCheckError> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let Some(known) = state.content.others.get_mut(&peer.0) else { return Ok(false) };
 
         if claim.is_stale(known) {
@@ -436,7 +432,7 @@ impl IncarnationTracker {
         change: impl FnOnce(&mut v1::StoredIncarnations),
     ) -> Result<(), IncarnationsFileError> {
         let mut written = self.written.lock().await;
-        let mut content = self.lock_state().content.clone();
+        let mut content = self.state.lock().content.clone();
         change(&mut content);
 
         if content != *written {
@@ -446,7 +442,7 @@ impl IncarnationTracker {
             *written = content.clone();
         }
 
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         // This server may have been excluded while the file was being written.
         content.refusal = content.refusal.or(state.content.refusal.take());
         // Peers may have acknowledged more entries while the file was being written.

@@ -8,12 +8,10 @@ mod median;
 mod task;
 mod voters;
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use carrack_authority::time::Timestamp;
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 pub use self::median::VoterClocks;
@@ -87,7 +85,7 @@ impl LeaderClock {
 
     /// Returns this leader's ID and the timestamp for a new log entry, or `None` if the clock is not running.
     pub(crate) fn stamp(&self) -> Option<(LeaderId, Timestamp)> {
-        let mut running = self.lock();
+        let mut running = self.running.lock();
         let running = running.as_mut()?;
         let stamp = running.reading(Instant::now());
         running.last = stamp;
@@ -100,19 +98,19 @@ impl LeaderClock {
     }
 
     fn start(&self, running: RunningClock) {
-        *self.lock() = Some(running);
+        *self.running.lock() = Some(running);
         self.status.send_replace(ClockStatus { is_ready: true, has_majority: true, median_ahead_ms: 0 });
     }
 
     fn stop(&self) {
-        *self.lock() = None;
+        *self.running.lock() = None;
         self.status.send_replace(ClockStatus::default());
     }
 
     /// Slews the leader clock toward `median`, the median of the voters' wall clocks, and publishes the current offset
     /// in the clock's status.
     fn slew_toward(&self, median: Timestamp, has_majority: bool) {
-        let mut running = self.lock();
+        let mut running = self.running.lock();
         let Some(running) = running.as_mut() else { return };
 
         let now = Instant::now();
@@ -122,11 +120,6 @@ impl LeaderClock {
         let ahead = millis(median.since(reading));
         let behind = millis(reading.since(median));
         self.status.send_replace(ClockStatus { is_ready: true, has_majority, median_ahead_ms: ahead - behind });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<RunningClock>> {
-        // Lock poisoning is harmless: each update is a single assignment.
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     io,
     ops::RangeBounds,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -22,6 +22,7 @@ use openraft::{
     OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::open::LogError;
@@ -129,12 +130,12 @@ impl LogStore {
 
     /// Returns the log ID of the entry at `index`, if that entry is in memory.
     pub(crate) fn id_at(&self, index: u64) -> Option<LogId> {
-        self.window().entries.get(&index).map(|entry| entry.log_id)
+        self.shared.window.lock().entries.get(&index).map(|entry| entry.log_id)
     }
 
     /// Returns the last durable vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        self.window().vote
+        self.shared.window.lock().vote
     }
 
     /// Returns the index of the last durable entry, or 0 if the log is empty. The first entry also has index 0.
@@ -149,17 +150,17 @@ impl LogStore {
 
     /// Returns the total size in bytes of the commands held in memory.
     pub(crate) fn window_bytes(&self) -> usize {
-        self.window().bytes
+        self.shared.window.lock().bytes
     }
 
     /// Returns up to `count` entries that follow `index`.
     pub(crate) fn entries_after(&self, index: u64, count: usize) -> Vec<Entry> {
-        self.window().entries.range(index + 1..).take(count).map(|(_, entry)| entry.clone()).collect()
+        self.shared.window.lock().entries.range(index + 1..).take(count).map(|(_, entry)| entry.clone()).collect()
     }
 
     /// Returns the ID of the last entry purged from the start of the log.
     pub(crate) fn purged(&self) -> Option<LogId> {
-        self.window().purged
+        self.shared.window.lock().purged
     }
 
     /// Returns the store's size on disk in bytes, as last measured.
@@ -169,7 +170,7 @@ impl LogStore {
 
     /// Prompts the writer to update the high-water file. Call it at least once per `INDEX_AGE_MAX`.
     pub(crate) fn tick(&self) {
-        let committed = self.window().committed;
+        let committed = self.shared.window.lock().committed;
         // The tick can be dropped if the queue is full, because the queued writes also update the file.
         drop(self.shared.jobs.try_send(Job::Tick { committed }));
     }
@@ -177,16 +178,11 @@ impl LogStore {
     /// Flushes the queued writes and the high-water file, then closes the engine.
     pub(crate) async fn stop(&self) {
         let (done, stopped) = oneshot::channel();
-        let committed = self.window().committed;
+        let committed = self.shared.window.lock().committed;
         if self.shared.jobs.send(Job::Stop { committed, done }).await.is_ok() {
             // This cannot hang: the worker drops the sender however it exits.
             drop(stopped.await);
         }
-    }
-
-    fn window(&self) -> MutexGuard<'_, Window> {
-        // Lock poisoning is harmless: each update is a single map operation.
-        self.shared.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn send(&self, job: Job) -> io::Result<()> {
@@ -231,15 +227,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.window().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self.shared.window.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.window().vote)
+        Ok(self.shared.window.lock().vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let window = self.window();
+        let window = self.shared.window.lock();
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let is_first = bytes == 0;
@@ -255,7 +251,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let window = self.window();
+        let window = self.shared.window.lock();
         let last = window.entries.values().next_back().map(|entry| entry.log_id);
         Ok(LogState { last_purged_log_id: window.purged, last_log_id: last.or(window.purged) })
     }
@@ -267,18 +263,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let vote = *vote;
         self.send_and_wait(|done| Job::Vote { vote, done }).await?;
-        self.window().vote = Some(vote);
+        self.shared.window.lock().vote = Some(vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         // The next append or tick passes it to the writer, which saves a wake-up of that thread.
-        self.window().committed = committed;
+        self.shared.window.lock().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.window().committed)
+        Ok(self.shared.window.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -288,7 +284,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let committed = {
-            let mut window = self.window();
+            let mut window = self.shared.window.lock();
             for entry in &entries {
                 window.insert(entry.clone());
             }
@@ -300,12 +296,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let last = last.map(|last| last.index);
-        self.window().truncate_after(last);
+        self.shared.window.lock().truncate_after(last);
         self.send_and_wait(|done| Job::Truncate { last, done }).await
     }
 
     async fn purge(&mut self, last: LogId) -> Result<(), io::Error> {
-        self.window().purge(last);
+        self.shared.window.lock().purge(last);
         self.send(Job::Purge { last, purged: self.shared.purged.clone() }).await
     }
 }

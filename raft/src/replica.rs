@@ -7,7 +7,7 @@ mod survivor;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use carrack_proto::{raft::raft_server::RaftServer, stored};
 use openraft::{
     BasicNode, EntryPayload, Instant as _, ReadPolicy, async_runtime::WatchReceiver, raft::AppendEntriesRequest,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, watch},
     task::JoinSet,
@@ -413,7 +414,7 @@ impl Replica {
             tracing::warn!(%error, "openraft did not shut down cleanly");
         }
 
-        let mut tasks = std::mem::take(&mut *self.core.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.core.tasks.lock());
         tasks.shutdown().await;
         self.core.log.stop().await;
     }

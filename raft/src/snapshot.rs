@@ -3,14 +3,12 @@
 
 mod file;
 
-use std::{
-    io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{io, sync::Arc};
 
 use carrack_authority::state::State;
 use carrack_ports::{Files, NewFile, Workers};
 use openraft::RaftSnapshotBuilder;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use self::file::{CHUNK_BYTES, Reader, Writer};
@@ -86,14 +84,14 @@ impl Snapshots {
 
     /// Returns the current snapshot, which is the one sent to followers.
     pub(crate) fn current(&self) -> Option<Snapshot> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.lock();
         let current = current.as_ref();
         current.map(|(meta, stored)| Snapshot { meta: meta.clone(), snapshot: SnapshotData::Stored(stored.clone()) })
     }
 
     /// Returns the size of the current snapshot in bytes, or 0 if there is none.
     pub(crate) fn current_bytes(&self) -> u64 {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.current.lock();
         current.as_ref().map_or(0, |(_, stored)| stored.bytes)
     }
 
@@ -196,7 +194,7 @@ impl Snapshots {
 
     fn set_current(&self, meta: &SnapshotMeta, name: String, bytes: u64) -> StoredSnapshot {
         let stored = StoredSnapshot { files: self.files.clone(), name, bytes };
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         // A snapshot build that finishes after a newer snapshot was installed must not replace the newer one.
         if current.as_ref().is_none_or(|(old, _)| old.last_log_id <= meta.last_log_id) {
             *current = Some((meta.clone(), stored.clone()));

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use carrack_authority::{
 };
 use carrack_ports::Workers;
 use carrack_proto::stored::summary_digest;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::incarnations::IncarnationTracker;
@@ -58,14 +59,14 @@ impl StateDigests {
     pub(crate) fn on_entry_applied(&self, index: u64, before: Timestamp, after: &State) {
         let period = |time: Timestamp| u128::from(time.0) / self.interval.as_millis().max(1);
         if period(before) != period(after.now()) {
-            *lock(&self.scheduled) = Some((index, after.clone()));
+            *self.scheduled.lock() = Some((index, after.clone()));
             self.on_scheduled.notify_one();
         }
     }
 
     /// Returns this server's digests, by log index.
     pub(crate) fn local_digests(&self) -> BTreeMap<u64, Digest> {
-        let known = lock(&self.known);
+        let known = self.known.lock();
         known.iter().filter_map(|(index, digests)| Some((*index, *digests.get(&self.me)?))).collect()
     }
 
@@ -76,14 +77,14 @@ impl StateDigests {
 
     /// Returns the divergence at the latest log index where the digests differ, if any.
     pub(crate) fn find_divergence(&self, voters: &BTreeSet<NodeId>) -> Option<StateDivergence> {
-        lock(&self.known).iter().rev().find_map(|(index, digests)| compare(*index, digests, voters))
+        self.known.lock().iter().rev().find_map(|(index, digests)| compare(*index, digests, voters))
     }
 
     /// Computes the scheduled digests on a worker thread until the replica stops.
     pub(crate) async fn run(self: Arc<Self>, workers: Arc<dyn Workers>, incarnations: Arc<IncarnationTracker>) {
         loop {
             self.on_scheduled.notified().await;
-            let Some((index, state)) = lock(&self.scheduled).take() else { continue };
+            let Some((index, state)) = self.scheduled.lock().take() else { continue };
 
             let (done, digest) = oneshot::channel();
             // The replica may have stopped, in which case the result is not needed.
@@ -105,17 +106,12 @@ impl StateDigests {
     }
 
     fn record(&self, node: NodeId, index: u64, digest: Digest) {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         known.entry(index).or_default().insert(node, digest);
         while known.len() > RETAINED_DIGESTS {
             known.pop_first();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Lock poisoning is harmless: each update is a single operation on a map or an `Option`.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn compare(index: u64, digests: &ByNode, voters: &BTreeSet<NodeId>) -> Option<StateDivergence> {
@@ -168,7 +164,7 @@ mod tests {
             let before = state.now();
             state.apply(index, &carrack_authority::command::Entry { stamp: Timestamp(stamp), proposals: Vec::new() });
             digests.on_entry_applied(index, before, &state);
-            lock(&digests.scheduled).take().map(|(index, _)| index)
+            digests.scheduled.lock().take().map(|(index, _)| index)
         };
 
         assert_eq!(apply(1, 59_999), None);

@@ -222,7 +222,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use carrack_authority::{command::Entry as Commands, id::NodeId, time::Timestamp};
     use carrack_ports::{Directory, NamedThreads};
@@ -237,7 +238,7 @@ mod tests {
 
         let fatal_errors = Arc::new(Mutex::new(Vec::new()));
         let reasons = fatal_errors.clone();
-        let fatal: FatalHook = Arc::new(move |reason| reasons.lock().unwrap().push(reason.to_owned()));
+        let fatal: FatalHook = Arc::new(move |reason| reasons.lock().push(reason.to_owned()));
 
         let digests = Arc::new(StateDigests::new(NodeId(1), std::time::Duration::from_secs(60)));
         (StateMachine::new(loaded, FeatureLevel::SUPPORTED, snapshots, digests, None, fatal), fatal_errors)
@@ -280,7 +281,7 @@ mod tests {
 
         machine.apply(futures::stream::iter([entry(7, newer)])).await.unwrap_err();
 
-        let reasons = fatal_errors.lock().unwrap();
+        let reasons = fatal_errors.lock();
         assert!(reasons[0].contains("entry 7") && reasons[0].contains("schema version 200"), "{reasons:?}");
         assert_eq!(machine.published().current().index, 0);
     }

@@ -2,10 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use carrack_authority::outcome::WatchKey;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// Maximum number of concurrent blocking queries on one server. Each holds a request of a few hundred bytes, which adds
@@ -38,7 +39,7 @@ impl Watchers {
     /// Registers a watch for the next change of `key`.
     pub(crate) fn register(&self, key: WatchKey) -> Result<Watch, TooManyWatchers> {
         let (wake, woken) = oneshot::channel();
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         if waiting.by_key.len() >= WATCHERS_MAX {
             return Err(TooManyWatchers);
         }
@@ -52,7 +53,7 @@ impl Watchers {
 
     /// Wakes the watches on any of the keys in `touched`.
     pub(crate) fn wake(&self, touched: &BTreeSet<WatchKey>) {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         if waiting.by_key.is_empty() {
             return;
         }
@@ -68,7 +69,7 @@ impl Watchers {
 
     /// Wakes all watches.
     pub(crate) fn wake_all(&self) {
-        for wake in std::mem::take(&mut self.lock().by_key).into_values() {
+        for wake in std::mem::take(&mut self.0.lock().by_key).into_values() {
             // Sending fails only if the watch was just dropped.
             let _ = wake.send(());
         }
@@ -76,12 +77,7 @@ impl Watchers {
 
     /// Returns the number of registered watches.
     pub(crate) fn count(&self) -> usize {
-        self.lock().by_key.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WatchRegistry> {
-        // Lock poisoning is harmless: each update is a single map operation.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().by_key.len()
     }
 }
 
@@ -95,7 +91,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.watchers.lock().by_key.remove(&self.id);
+        self.watchers.0.lock().by_key.remove(&self.id);
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -21,6 +21,7 @@ use carrack_base::{
     },
 };
 use futures::stream::{self, StreamExt};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout, timeout_at},
@@ -191,12 +192,12 @@ impl LeafCache {
 
     /// Returns the roots of the cached leaves.
     pub fn roots(&self) -> BTreeSet<KeyId> {
-        self.lock().slots.values().filter_map(|(_, slot)| Some(slot.leaf.borrow().as_ref()?.root)).collect()
+        self.lru.lock().slots.values().filter_map(|(_, slot)| Some(slot.leaf.borrow().as_ref()?.root)).collect()
     }
 
     /// Returns the number of cached leaves.
     pub fn len(&self) -> usize {
-        self.lock().slots.len()
+        self.lru.lock().slots.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -331,7 +332,7 @@ impl LeafCache {
     /// cache is full.
     fn slot(&self, key: &LeafKey) -> Arc<Slot> {
         let now = self.source.now();
-        let mut lru = self.lock();
+        let mut lru = self.lru.lock();
         let slot = lru.touch(key, now);
         if lru.slots.len() > LEAVES_MAX {
             lru.drop_oldest();
@@ -346,16 +347,11 @@ impl LeafCache {
     }
 
     fn remove(&self, key: &LeafKey) {
-        self.lock().remove(key);
+        self.lru.lock().remove(key);
     }
 
     fn all(&self) -> Vec<(LeafKey, Arc<Slot>)> {
-        self.lock().slots.iter().map(|(key, (_, slot))| (key.clone(), slot.clone())).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LruSlots> {
-        // Poisoning is harmless: at worst, a panic leaves an entry out of the LRU order.
-        self.lru.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lru.lock().slots.iter().map(|(key, (_, slot))| (key.clone(), slot.clone())).collect()
     }
 }
 
@@ -414,14 +410,14 @@ impl Slot {
     /// renewal.
     fn plan(&self, now: Timestamp) -> RenewalSchedule {
         let leaf = self.leaf.borrow().clone();
-        let mut plan = self.plan.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut plan = self.plan.lock();
         let latest = leaf.and_then(|leaf| plan.latest(&leaf, now));
         plan.renew_at = latest.map_or(plan.renew_at, |latest| plan.renew_at.min(latest));
         *plan
     }
 
     fn change_plan(&self, change: impl FnOnce(&mut RenewalSchedule)) {
-        change(&mut self.plan.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.plan.lock());
     }
 
     /// Postpones the renewal after a failure, with exponential backoff and jitter over half of the delay.

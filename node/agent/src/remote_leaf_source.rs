@@ -1,11 +1,7 @@
 //! The leaf source of an agent. The agent generates the key, a server signs and records the certificate, and the agent
 //! verifies the response before caching it.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     access::acl::AccessorId,
@@ -33,6 +29,7 @@ use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
 use carrack_ports::{Entropy, error_chain::format_chain};
 use carrack_proto::server::{SignRequest, SignResponse, certificates_client::CertificatesClient};
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
+use parking_lot::Mutex;
 use tonic::{
     Code, Request, Status,
     metadata::{Ascii, MetadataValue},
@@ -157,7 +154,7 @@ impl RemoteLeafSource {
 
     /// Interns an issuer certificate, because thousands of leaves share the same one.
     fn intern_issuer(&self, der: Der) -> Der {
-        let mut issuers = self.issuers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut issuers = self.issuers.lock();
         if let Some(known) = issuers.get(&der) {
             return known.clone();
         }

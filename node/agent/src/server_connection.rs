@@ -13,7 +13,7 @@ mod session;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -49,6 +49,7 @@ use carrack_proto::{
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY},
     lists::ListReceiver,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, timeout},
@@ -180,7 +181,7 @@ impl ServerLink {
 
     /// Returns the addresses and roots that the servers last reported.
     pub fn contacts(&self) -> ServerContacts {
-        self.contacts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.contacts.lock().clone()
     }
 
     /// Adds this process's ID to the metadata of a request.

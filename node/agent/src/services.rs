@@ -20,7 +20,7 @@ mod table;
 use std::{
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -28,6 +28,7 @@ use std::{
 
 use carrack_base::{config::networks::Networks, log, network::Network};
 use carrack_ports::error_chain::format_chain;
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
 pub use self::{changes::Registrant, error::ServiceError, files::RegistrationFiles};
@@ -106,10 +107,6 @@ impl Services {
 
     async fn wait_for_catalog(&self, condition: impl FnMut(&CatalogRevision) -> bool) -> CatalogRevision {
         *self.state_cache.catalog_revision().wait_for(condition).await.expect("the state cache holds the sender")
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -15,7 +15,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -39,6 +39,7 @@ use carrack_base::{
 };
 use carrack_ports::WallClock;
 use carrack_proto::convert::agent::{BundleUpdate, TokenPermissions};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout_at},
@@ -251,7 +252,7 @@ impl StateCache {
 
     /// Returns whether the agent subscribes to the intentions of any service.
     pub(crate) fn has_intentions(&self) -> bool {
-        self.lock().slots.keys().any(|topic| matches!(topic, Topic::Destination(_)))
+        self.topics.lock().slots.keys().any(|topic| matches!(topic, Topic::Destination(_)))
     }
 
     /// Subscribes to updates of the trust bundle.
@@ -374,7 +375,7 @@ impl StateCache {
                 Ok(permissions)
             }
             _ => {
-                self.lock().unsubscribe(&topic);
+                self.topics.lock().unsubscribe(&topic);
                 self.request_queued.notify_one();
                 Err(CacheLookupError::TokenNotFound)
             }
@@ -448,7 +449,7 @@ impl StateCache {
     /// Waits until the token's permissions change or the agent unsubscribes from the token.
     pub async fn wait_for_permission_change(&self, secret: Uuid) {
         let topic = Topic::Token(secret_digest(&secret));
-        let state = self.lock().slots.get(&topic).map(|slot| slot.state.subscribe());
+        let state = self.topics.lock().slots.get(&topic).map(|slot| slot.state.subscribe());
         if let Some(mut state) = state {
             // An error means that the agent has unsubscribed, which also counts as a change.
             drop(state.changed().await);
@@ -457,7 +458,7 @@ impl StateCache {
 
     /// Returns the secret and the permissions of a cached token, by its accessor ID.
     pub fn token_by_accessor(&self, accessor: AccessorId) -> Option<(Uuid, Arc<TokenPermissions>)> {
-        let topics = self.lock();
+        let topics = self.topics.lock();
         let slot = topics.slots.get(topics.by_accessor.get(&accessor)?)?;
         let permissions = match &*slot.state.borrow() {
             TopicState::Permissions(permissions) => permissions.clone(),
@@ -469,12 +470,12 @@ impl StateCache {
     }
 
     pub fn token_count(&self) -> usize {
-        self.lock().by_accessor.len()
+        self.topics.lock().by_accessor.len()
     }
 
     /// Returns the number of subscribed topics of each kind.
     pub fn topic_counts(&self) -> [(TopicKind, usize); 5] {
-        let topics = self.lock();
+        let topics = self.topics.lock();
         let count = |is_of_kind: fn(&Topic) -> bool| {
             topics.slots.keys().chain(topics.catalog.topics()).filter(|topic| is_of_kind(topic)).count()
         };
@@ -489,7 +490,7 @@ impl StateCache {
 
     fn subscribe(&self, topic: &Topic, secret: Option<Uuid>) -> watch::Receiver<TopicState> {
         let now = Instant::now();
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         topics.uses += 1;
         let used = topics.uses;
 
@@ -521,7 +522,7 @@ impl StateCache {
 
     /// Cancels a pending subscription when its last waiting client has gone away.
     fn cancel_pending(&self, topic: &Topic) {
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         let is_last =
             |slot: &Slot| matches!(*slot.state.borrow(), TopicState::Pending) && slot.state.receiver_count() <= 1;
         if topics.slots.get(topic).is_some_and(is_last) {
@@ -532,7 +533,7 @@ impl StateCache {
     /// Unsubscribes from topics that no client has requested recently.
     pub fn unsubscribe_idle(&self) {
         let now = Instant::now();
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         let idle = topics.slots.iter().filter(|(_, slot)| now.duration_since(slot.used_at) >= IDLE_MAX);
         let idle: Vec<Topic> = idle.map(|(topic, _)| topic.clone()).collect();
         for topic in &idle {
@@ -544,7 +545,7 @@ impl StateCache {
 
     /// Queues a subscription to every topic for a newly connected server.
     pub(super) fn resubscribe_all(&self) {
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         let requests =
             topics.slots.iter().map(|(topic, slot)| TopicRequest::Subscribe(topic.clone(), slot.secret)).collect();
         topics.asks = Some(requests);
@@ -552,7 +553,7 @@ impl StateCache {
 
     pub(super) fn next_request(&self) -> Option<TopicRequest> {
         // Catalog topics come last, because a subscription to endpoints names the subscription of its token.
-        let request = self.lock().asks.as_mut()?.pop_front();
+        let request = self.topics.lock().asks.as_mut()?.pop_front();
         request.or_else(|| self.next_catalog_request())
     }
 
@@ -563,12 +564,7 @@ impl StateCache {
 
     /// Returns whether a topic is stale or no longer subscribed.
     fn is_stale(&self, topic: &Topic) -> bool {
-        self.lock().slots.get(topic).is_none_or(|slot| slot.is_stale)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Topics> {
-        // Poisoning is harmless: at worst, a panic leaves a topic out of the LRU order.
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
+        self.topics.lock().slots.get(topic).is_none_or(|slot| slot.is_stale)
     }
 }
 

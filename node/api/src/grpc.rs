@@ -110,7 +110,9 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
 
 #[cfg(test)]
 mod tests {
-    use std::{future::ready, io, sync::Mutex};
+    use std::{future::ready, io};
+
+    use parking_lot::Mutex;
 
     use axum::{Router, http};
     use carrack_base::grpc_client::connect;
@@ -131,7 +133,7 @@ mod tests {
         tokio::spawn(server.add_routes(slow.into()).serve_with_incoming(accepted));
 
         let client_io = Mutex::new(Some(Box::new(client_io) as BoxedStream));
-        let channel = connect(|endpoint| endpoint, move || ready(Ok(client_io.lock().unwrap().take().unwrap()))).await;
+        let channel = connect(|endpoint| endpoint, move || ready(Ok(client_io.lock().take().unwrap()))).await;
 
         let request = http::Request::post("/slow").body(tonic::body::Body::empty()).unwrap();
         channel.unwrap().oneshot(request).await.unwrap().headers()["grpc-status"] == "0"

@@ -9,7 +9,7 @@ use std::{
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -17,6 +17,7 @@ use std::{
 };
 
 use carrack_authority::parameters::Parameters;
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::log;
@@ -82,7 +83,7 @@ async fn run_in_turn<T: Send + 'static>(
 }
 
 fn queue_for(path: &Path) -> io::Result<Arc<PathQueue>> {
-    let mut paths = ACTIVE_PATHS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut paths = ACTIVE_PATHS.lock();
     if let Some(queue) = paths.get(path).and_then(Weak::upgrade) {
         return Ok(queue);
     }

@@ -1,11 +1,8 @@
 //! Rate-limits log lines about failures that can repeat with every request.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Minimum interval between two log lines with the same reason.
@@ -19,7 +16,7 @@ pub struct LogLimiter(Mutex<BTreeMap<&'static str, (Instant, u64)>>);
 impl LogLimiter {
     /// Returns `None` if the line must be suppressed, or else the number of lines suppressed since the previous one.
     pub fn admit(&self, reason: &'static str) -> Option<u64> {
-        let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reasons = self.0.lock();
         if let Some((_, suppressed)) =
             reasons.get_mut(reason).filter(|(logged_at, _)| logged_at.elapsed() < LOG_INTERVAL)
         {

@@ -3,7 +3,7 @@
 mod file;
 mod pkcs11;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use carrack_base::{
     config::key_encryption::{WrappingBackend, WrappingKey},
@@ -11,6 +11,7 @@ use carrack_base::{
 };
 use carrack_ports::{Entropy, Workers};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use self::{file::FileWrapper, pkcs11::HsmWrapper};
@@ -55,11 +56,11 @@ pub(crate) struct KeyExposure(Mutex<Option<String>>);
 
 impl KeyExposure {
     pub(crate) fn get(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn set(&self, problem: Option<String>) {
-        let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.0.lock();
         if problem.is_some() && problem != *stored {
             log::warn!(problem, "a wrapping key is exposed");
         }

@@ -1,12 +1,10 @@
 //! A signer whose private key stays in an HSM.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use carrack_authority::key::{PublicKey, Signer, SignerError};
 use cryptoki::object::ObjectHandle;
+use parking_lot::Mutex;
 
 use crate::{
     error::HsmError,
@@ -36,7 +34,7 @@ impl HsmKey {
     }
 
     fn handle(&self, active: &TokenSession) -> Result<ObjectHandle, SessionError> {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if cached.session != active.number {
             *cached = SessionKeyHandle {
                 session: active.number,

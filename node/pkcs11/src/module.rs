@@ -6,7 +6,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -17,6 +17,7 @@ use cryptoki::{
     error::{Error, RvError},
     slot::Slot,
 };
+use parking_lot::Mutex;
 
 use crate::{code, error::HsmError, token::Token};
 
@@ -43,7 +44,7 @@ impl Module {
         let missing = |error: std::io::Error| HsmError::NoModule { path: path.into(), reason: error.to_string() };
         let path = fs::canonicalize(path).map_err(missing)?;
 
-        let mut modules = MODULES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut modules = MODULES.lock();
         if let Some(loaded) = modules.iter().find(|module| module.path == path) {
             return Ok(Arc::clone(loaded));
         }
@@ -56,7 +57,7 @@ impl Module {
 
     /// Returns the token with this label.
     pub(crate) fn token(self: &Arc<Self>, label: &str) -> Result<Arc<Token>, HsmError> {
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock();
         if let Some(known) = tokens.iter().find(|token| token.label() == label) {
             return Ok(Arc::clone(known));
         }
@@ -80,7 +81,7 @@ impl Module {
     /// which must have no open session.
     pub(crate) fn reinitialize_for(&self, own: &Token) {
         if self.is_broken.load(Ordering::Relaxed) {
-            self.reinitialize_if_broken(&self.tokens.lock().unwrap_or_else(PoisonError::into_inner), Some(own));
+            self.reinitialize_if_broken(&self.tokens.lock(), Some(own));
         }
     }
 

@@ -1,10 +1,7 @@
 //! Manages the session and login of one HSM token. If the session is lost, a call logs in again and retries once. A PIN
 //! that the token rejected is never retried.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use carrack_authority::text::redacted::Redacted;
 use cryptoki::{
@@ -14,6 +11,7 @@ use cryptoki::{
     slot::Slot,
     types::AuthPin,
 };
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -87,13 +85,9 @@ impl Token {
         &self.label
     }
 
-    fn lock(&self) -> MutexGuard<'_, TokenState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Logs in, or shares the existing login if it used the same PIN.
     pub(crate) fn log_in(self: &Arc<Self>, pin: &Zeroizing<String>) -> Result<Login, HsmError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.active.is_none() || state.pin != *pin {
             // Open a new session, because reusing a login with another PIN would hide that this PIN is wrong. If it is
             // wrong, holders of the earlier login log in again with the stored PIN on their next call.
@@ -147,7 +141,7 @@ impl Token {
 
     /// Locks the token's state and returns the guard, unless a session is open or is being opened.
     pub(crate) fn lock_if_idle(&self) -> Option<impl Sized + '_> {
-        self.state.try_lock().ok().filter(|state| state.active.is_none())
+        self.state.try_lock().filter(|state| state.active.is_none())
     }
 
     fn refused(&self, error: &Error) -> HsmError {
@@ -207,7 +201,7 @@ impl Login {
         work: impl Fn(&TokenSession) -> Result<T, SessionError>,
     ) -> Result<T, HsmError> {
         let token = &self.token;
-        let mut state = token.lock();
+        let mut state = token.state.lock();
 
         if let Some(active) = &state.active {
             match work(active) {
@@ -236,7 +230,7 @@ impl Login {
 
 impl Drop for Login {
     fn drop(&mut self) {
-        let mut state = self.token.lock();
+        let mut state = self.token.state.lock();
         state.logins -= 1;
         if state.logins == 0 {
             state.active = None;

@@ -1,11 +1,6 @@
 //! The proxy's client for the local agent. It watches the proxy's certificate and requests authorization decisions.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_authority::{
     key::Der,
@@ -37,6 +32,7 @@ use carrack_proto::{
     socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
     workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
 };
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
@@ -153,7 +149,7 @@ impl AgentClient {
                 Err(status) => failure_reason(&status),
             };
 
-            self.last_error().clone_from(&reason);
+            self.last_error.lock().clone_from(&reason);
             if reason != last_logged {
                 let socket = self.socket.path.display();
                 log::warn!("cannot get a certificate from the agent at {socket}; retrying: {reason}");
@@ -162,10 +158,6 @@ impl AgentClient {
 
             sleep(RETRY_DELAY).await;
         }
-    }
-
-    fn last_error(&self) -> MutexGuard<'_, String> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn socket(&self) -> &AgentSocket {
@@ -265,7 +257,7 @@ impl AgentClient {
     }
 
     async fn check(&self, service: &Name, source: Option<Peer>, is_recheck: bool) -> Result<Verdict, Status> {
-        let unreachable = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error()));
+        let unreachable = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error.lock()));
         let channel = self.channel.borrow().clone().ok_or_else(unreachable)?;
 
         let mut attributes = AttributeContext { source, ..AttributeContext::default() };

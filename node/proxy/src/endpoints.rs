@@ -6,12 +6,7 @@ mod catalog;
 mod hosts;
 mod state;
 
-use std::{
-    collections::BTreeSet,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::{
@@ -21,6 +16,7 @@ use carrack_base::{
     tls::mesh::CertificateRejected,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout, timeout_at},
@@ -116,31 +112,27 @@ impl Endpoints {
 
     /// Limits the groups that already watch the catalog to addresses in `networks`, from the next attempt on.
     pub(super) fn restrict_catalog(&self, networks: &Arc<Networks>) {
-        self.lock().catalog_groups.values_mut().for_each(|instances| instances.restrict(networks.clone()));
+        self.state.lock().catalog_groups.values_mut().for_each(|instances| instances.restrict(networks.clone()));
     }
 
     /// Skips the instances with a warning in a group that already watches the catalog.
     pub(super) fn skip_warnings(&self, group: usize) {
-        self.lock().catalog_groups.entry(group).and_modify(CatalogGroup::skip_warnings);
+        self.state.lock().catalog_groups.entry(group).and_modify(CatalogGroup::skip_warnings);
     }
 
     /// Waits until the agent has sent or refused the list of every group that watches the catalog.
     pub(super) async fn wait_for_lists(&self) {
         // Cannot fail, because `self` holds the sender.
-        let _ = self.resolved.subscribe().wait_for(|()| !self.lock().awaits_first_list()).await;
+        let _ = self.resolved.subscribe().wait_for(|()| !self.state.lock().awaits_first_list()).await;
     }
 
     fn add_catalog_group(&self, group: usize, service: Name, seed: ShuffleSeed) {
-        self.lock().catalog_groups.insert(group, CatalogGroup::new(service, seed));
+        self.state.lock().catalog_groups.insert(group, CatalogGroup::new(service, seed));
     }
 
     fn update_catalog_group(&self, group: usize, list: EndpointList) {
-        self.lock().catalog_groups.entry(group).and_modify(|instances| instances.update(list));
+        self.state.lock().catalog_groups.entry(group).and_modify(|instances| instances.update(list));
         self.resolved.send_replace(());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the first connection for which `handshake` succeeds. The handshake gets the index of the group.
@@ -166,20 +158,20 @@ impl Endpoints {
 
         loop {
             let now = Instant::now();
-            let is_resolving = self.lock().lookup_running_since().is_some();
-            let awaits_list = now < first_list_deadline && self.lock().awaits_first_list();
+            let is_resolving = self.state.lock().lookup_running_since().is_some();
+            let awaits_list = now < first_list_deadline && self.state.lock().awaits_first_list();
             let current_group = tried.last_group();
 
             // Until `failover_at`, the other groups wait for a running attempt, a lookup or a first list.
             let allowed_groups = match current_group {
                 Some(group) => running.iter().any(|target| target.group == group).then_some(group..=group),
-                None => self.lock().unresolved_group().map(|group| 0..=group),
+                None => self.state.lock().unresolved_group().map(|group| 0..=group),
             };
             let allowed_groups = allowed_groups.filter(|_| now < failover_at);
             let is_allowed = |group| allowed_groups.as_ref().is_none_or(|groups| groups.contains(&group));
 
             let is_due = now >= next_at && tried.len() < attempts_max;
-            if is_due && let Some((target, delay)) = self.lock().pick(self.selection, &tried, is_allowed) {
+            if is_due && let Some((target, delay)) = self.state.lock().pick(self.selection, &tried, is_allowed) {
                 tried.insert(target);
                 running.push(target);
                 attempts.push(self.attempt(target, &handshake));
@@ -235,9 +227,9 @@ impl Endpoints {
         self.start_lookups();
 
         // Cached addresses can be arbitrarily old, so they are used only if DNS is slow or fails.
-        let running_since = self.lock().lookup_running_since();
+        let running_since = self.state.lock().lookup_running_since();
         if let Some(since) = running_since {
-            let finished = resolved.wait_for(|()| self.lock().lookup_running_since().is_none());
+            let finished = resolved.wait_for(|()| self.state.lock().lookup_running_since().is_none());
             let _ = timeout_at(since + ATTEMPT_DELAY, finished).await;
         }
     }
@@ -273,11 +265,11 @@ impl Endpoints {
 
     fn error(&self, mut failures: Vec<String>) -> io::Error {
         let lookup_error = |host: &Host| Some(format!("cannot resolve {}: {}", host.name, host.lookup_error.as_ref()?));
-        failures.extend(self.lock().hosts.iter().filter_map(lookup_error));
+        failures.extend(self.state.lock().hosts.iter().filter_map(lookup_error));
 
         // Several datacenters share the list of gateways, and therefore its error.
         let catalog_error = |group: &CatalogGroup| Some(group.check_has_address().err()?.to_string());
-        failures.extend(self.lock().catalog_groups.values().filter_map(catalog_error).collect::<BTreeSet<_>>());
+        failures.extend(self.state.lock().catalog_groups.values().filter_map(catalog_error).collect::<BTreeSet<_>>());
 
         if failures.len() > REPORTED_FAILURES_MAX {
             let more = failures.split_off(REPORTED_FAILURES_MAX).len();
@@ -287,7 +279,7 @@ impl Endpoints {
     }
 
     fn mark_down(&self, target: Target, reason: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let Some(health) = state.health_mut(target).filter(|health| health.down.is_none()) else { return };
         health.start_backoff();
         drop(state);
@@ -301,13 +293,13 @@ impl Endpoints {
     /// A refused connection costs only one round trip, so a restarting instance is retried at the shortest interval.
     /// Behind a gateway, it may be the only instance whose certificate clients accept.
     fn reset_backoff(&self, target: Target) {
-        if let Some(health) = self.lock().health_mut(target) {
+        if let Some(health) = self.state.lock().health_mut(target) {
             health.start_backoff();
         }
     }
 
     fn mark_up(&self, target: Target, latency: Duration) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.latencies[target.group] = latency;
         let was_down = state.health_mut(target).and_then(|health| health.down.take()).is_some();
         drop(state);

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use carrack_base::{
     network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
     tls::mesh::MeshPeer,
 };
+use parking_lot::Mutex;
 use tokio::{
     io::AsyncWriteExt,
     sync::{Semaphore, watch},
@@ -64,7 +65,7 @@ struct ConnectionGuard<'a> {
 
 impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
-        self.inbound.lock().remove(&self.number);
+        self.inbound.open.lock().remove(&self.number);
     }
 }
 
@@ -88,10 +89,6 @@ impl Inbound {
             metrics,
             health,
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenConnection>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Probes the agent and the application, until the future is dropped.
@@ -138,7 +135,7 @@ impl Inbound {
         // Register the connection before authorizing it, so that a concurrent change is not missed.
         let open = Arc::new(OpenConnection { peer, close_reason: watch::Sender::new(String::new()) });
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        self.lock().insert(number, open.clone());
+        self.open.lock().insert(number, open.clone());
         let _registration = ConnectionGuard { inbound: self, number };
 
         let outcome = self.authorize(&open.peer, &name).await;
@@ -230,7 +227,7 @@ impl Inbound {
     async fn reauthorize_all(&self) -> bool {
         // Connections with the same leaf get the same decision.
         let mut by_leaf: BTreeMap<Vec<u8>, Vec<Arc<OpenConnection>>> = BTreeMap::new();
-        for open in self.lock().values() {
+        for open in self.open.lock().values() {
             let leaf = open.peer.chain.first().map(|leaf| leaf.as_bytes().to_vec()).unwrap_or_default();
             by_leaf.entry(leaf).or_default().push(open.clone());
         }

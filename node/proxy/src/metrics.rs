@@ -1,9 +1,6 @@
 //! The proxy's metrics, labelled by peer.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use axum::{
     Router,
@@ -12,6 +9,7 @@ use axum::{
 };
 use carrack_authority::spiffe::Name;
 use carrack_base::telemetry::prometheus_text::MetricsFormat;
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge},
@@ -86,7 +84,7 @@ struct LabelValues<const MAX: usize>(Mutex<BTreeSet<String>>);
 
 impl<const MAX: usize> LabelValues<MAX> {
     fn label_for(&self, value: &str) -> String {
-        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.0.lock();
         let is_known = values.contains(value) || (values.len() < MAX && values.insert(value.to_owned()));
         if is_known { value } else { OVERFLOW_LABEL }.to_owned()
     }

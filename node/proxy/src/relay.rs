@@ -4,10 +4,7 @@
 use std::{
     io,
     pin::{Pin, pin},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     task::{Context, Poll},
     time::Duration,
 };
@@ -16,6 +13,7 @@ use carrack_base::{
     log,
     network::relay::{RelayStream, TransportState},
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf},
     time::{Instant, sleep, timeout_at},
@@ -58,7 +56,7 @@ impl<'a> Relay<'a> {
         let Err((error, failed_at)) = result else { return Ok(()) };
 
         let survivor = if self.client.has_failed.load(Relaxed) { &self.server } else { &self.client };
-        let flushed = survivor.stream().wait_until_sent();
+        let flushed = survivor.stream.lock().wait_until_sent();
         if let Ok(Err(error)) = timeout_at(failed_at + DRAIN_TIMEOUT, flushed).await {
             log::debug!(%error, "cannot flush queued data before resetting the connection");
         }
@@ -158,12 +156,8 @@ impl<'a> Side<'a> {
         }
     }
 
-    fn stream(&self) -> MutexGuard<'_, &'a mut dyn RelayStream> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn transport_state(&self) -> TransportState {
-        self.stream().transport_state()
+        self.stream.lock().transport_state()
     }
 
     /// Records that this side caused `error`.
@@ -175,21 +169,21 @@ impl<'a> Side<'a> {
 
 impl AsyncRead for &Side<'_> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut **self.stream()).poll_read(context, buffer)
+        Pin::new(&mut **self.stream.lock()).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for &Side<'_> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut **self.stream()).poll_write(context, bytes)
+        Pin::new(&mut **self.stream.lock()).poll_write(context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut **self.stream()).poll_flush(context)
+        Pin::new(&mut **self.stream.lock()).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut **self.stream()).poll_shutdown(context)
+        Pin::new(&mut **self.stream.lock()).poll_shutdown(context)
     }
 }
 

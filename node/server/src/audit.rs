@@ -24,7 +24,7 @@ use std::{
     io,
     ops::RangeInclusive,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -43,6 +43,7 @@ use carrack_raft::{
     ports::{AuditSink, CommittedChange},
 };
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
     time::timeout,
@@ -57,7 +58,6 @@ use self::{
     retention::Deleted,
     writer::{Job, Writer},
 };
-use crate::status::reports::lock;
 
 /// Maximum number of queued jobs. A queued change keeps two versions of the state in memory.
 const QUEUE_MAX: usize = 256;
@@ -155,7 +155,7 @@ impl AuditLog {
     /// Returns the problem to report while the log or one of its copies cannot be written.
     pub fn problem(&self) -> Option<String> {
         let stalled = self.health.is_stalled.load(Ordering::Relaxed).then_some(AuditError::Unresponsive);
-        let Some(error) = stalled.or_else(|| lock(&self.health.error).clone()) else { return self.copies.problem() };
+        let Some(error) = stalled.or_else(|| self.health.error.lock().clone()) else { return self.copies.problem() };
 
         let effect =
             if self.blocks_on_failure { "refuses changes, logins and joins" } else { "may lose audit records" };
@@ -167,7 +167,7 @@ impl AuditLog {
 
     /// Returns the problem to report while a deleted record is younger than `audit.min_age`.
     pub fn retention_problem(&self, now: Timestamp) -> Option<String> {
-        lock(&self.health.deleted).problem(self.min_age, now)
+        self.health.deleted.lock().problem(self.min_age, now)
     }
 
     /// Records that this server continues without the other voters.
@@ -179,7 +179,7 @@ impl AuditLog {
     pub async fn read(&self, query: Query) -> Result<Page, AuditError> {
         let read = async {
             let _permit = self.reads.acquire().await;
-            let first = lock(&self.refusals).take_first_occurrences();
+            let first = self.refusals.lock().take_first_occurrences();
             self.request(first, |reply| Job::Read(Box::new(query), reply)).await
         };
         timeout(2 * WORKER_TIMEOUT, read).await.unwrap_or(Err(AuditError::TooManyReaders))
@@ -188,7 +188,7 @@ impl AuditLog {
     /// Writes logins and denials periodically, and retries failed writes, until the server stops.
     pub async fn flush_periodically(self: Arc<Self>, replica: Replica, mut stopped: watch::Receiver<bool>) {
         while timeout(FLUSH_INTERVAL, stopped.wait_for(|stopped| *stopped)).await.is_err() {
-            let due = lock(&self.refusals).take_due();
+            let due = self.refusals.lock().take_due();
             let is_stalled = self.health.is_stalled.load(Ordering::Relaxed);
             if !due.is_empty() || is_stalled || self.health.has_backlog.load(Ordering::Relaxed) {
                 // `status` reports a failure, and the next iteration retries.
@@ -199,7 +199,7 @@ impl AuditLog {
 
     /// Writes everything that is still in memory. Call it after Raft has stopped.
     pub async fn close(&self, now: Timestamp) {
-        let remaining = lock(&self.refusals).take_all();
+        let remaining = self.refusals.lock().take_all();
         if let Err(error) = self.write(remaining, now).await {
             log::error!(error = error.to_string(), "cannot write the last audit records before exiting");
         }

@@ -1,9 +1,6 @@
 //! Reloads the operator's HTTPS certificate when its files change.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_base::{
     config::CertificateFiles,
@@ -11,9 +8,8 @@ use carrack_base::{
     tls::identity::{CertificateFileError, ServerIdentity},
 };
 use carrack_ports::{WallClock, error_chain::format_chain};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
-
-use crate::status::reports::lock;
 
 /// The files are polled, because inotify misses changes on network file systems and behind Kubernetes' symlinks.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,7 +35,7 @@ impl HttpsCertificate {
         let loaded =
             self.identity.load_files(&self.files, self.clock.now()).await.map_err(|error| format_chain(&error));
 
-        let mut last_error = lock(&self.error);
+        let mut last_error = self.error.lock();
         match &loaded {
             Ok(true) => log::info!("reloaded the HTTPS certificate"),
             Err(error) if last_error.as_ref() != Some(error) => {
@@ -52,7 +48,7 @@ impl HttpsCertificate {
 
     /// Returns the error of the last reload.
     pub(crate) fn reload_error(&self) -> Option<String> {
-        lock(&self.error).clone()
+        self.error.lock().clone()
     }
 
     /// Reloads the files until `stopped` becomes `true`.

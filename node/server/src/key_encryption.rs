@@ -7,12 +7,7 @@ mod store;
 mod tests;
 mod wrapping_keys;
 
-use std::{
-    io::ErrorKind,
-    path::Path,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{io::ErrorKind, path::Path, sync::Arc, time::Duration};
 
 use carrack_authority::{State, WatchKey, levels::KEY_ENCRYPTION};
 use carrack_base::{
@@ -27,15 +22,13 @@ use carrack_integrations::key_wrapping::WrapError;
 use carrack_ports::{Entropy, NamedThreads, Workers, error_chain::format_chain};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 
 use self::{
     store::{EncryptedKeyStore, Phase},
     wrapping_keys::WrappingKeys,
 };
-use crate::{
-    reconciler::{Step, StepError, Task, TaskScope},
-    status::reports::lock,
-};
+use crate::reconciler::{Step, StepError, Task, TaskScope};
 
 /// Interval between checks of a key file.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -236,7 +229,7 @@ impl KeyEncryption {
 
     /// Returns the reason why the server could not restart, as of the last check.
     pub(crate) fn restart_problem(&self) -> Option<String> {
-        let problem = lock(&self.problem).clone()?;
+        let problem = self.problem.lock().clone()?;
         Some(format!("a restart would fail, so keep the server running: {problem}"))
     }
 
@@ -267,7 +260,7 @@ impl Task for KeyEncryption {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let problem = self.check().await.err().map(|error| format_chain(&error));
-            let former = std::mem::replace(&mut *lock(&self.problem), problem.clone());
+            let former = std::mem::replace(&mut *self.problem.lock(), problem.clone());
             if problem.is_some() && problem != former {
                 log::warn!(problem, "this server could not decrypt its private keys after a restart");
             }

@@ -4,18 +4,14 @@
 //! A failure never ends the loop or blocks leadership. The error is stored in [`TaskErrors`] for `carrack status`, and
 //! the step is retried.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use carrack_authority::{Command, Outcome, WatchKey, backoff::Backoff};
 use carrack_base::log;
 use carrack_ports::error_chain::describe;
 use carrack_raft::{AppliedState, Leadership, Replica};
 use futures::future::{BoxFuture, FutureExt, select_all};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 /// Timeout for committing a command that a background task proposes.
@@ -113,23 +109,19 @@ pub struct TaskErrors(Arc<Mutex<BTreeMap<&'static str, String>>>);
 impl TaskErrors {
     /// Returns the name and the error of every failing task.
     pub fn list(&self) -> Vec<(&'static str, String)> {
-        self.lock().iter().map(|(task, text)| (*task, text.clone())).collect()
+        self.0.lock().iter().map(|(task, text)| (*task, text.clone())).collect()
     }
 
     /// Returns the current error of `task`.
     pub fn error_for(&self, task: &str) -> Option<String> {
-        self.lock().get(task).cloned()
+        self.0.lock().get(task).cloned()
     }
 
     fn set(&self, task: &'static str, text: Option<String>) {
         match text {
-            Some(text) => self.lock().insert(task, text),
-            None => self.lock().remove(task),
+            Some(text) => self.0.lock().insert(task, text),
+            None => self.0.lock().remove(task),
         };
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<&'static str, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

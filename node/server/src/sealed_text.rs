@@ -3,12 +3,13 @@
 //! Each purpose has its own key, derived from the active root of the datacenter's server CA. Every server of the
 //! datacenter can therefore open the text. Replacing that root, as after a compromise, invalidates all sealed text.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::id::KeyId;
 use carrack_integrations::provider::ProviderError;
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use crate::context::ServerContext;
@@ -105,7 +106,7 @@ impl TextKeyCache {
         let applied = context.replica.state();
         let root = applied.state.roots().server().active().ok_or(TextKeyError::NotInitialized)?;
 
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if let Some((_, key)) = cached.as_ref().filter(|(id, _)| *id == root.material.id) {
             return Ok(key.clone());
         }

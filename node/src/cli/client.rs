@@ -9,7 +9,7 @@ mod server_name;
 
 use std::{
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -24,6 +24,7 @@ use carrack_client::{
     header,
     value::Archive,
 };
+use parking_lot::Mutex;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde::de::DeserializeOwned;
 

@@ -12,7 +12,7 @@ mod workload;
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -24,6 +24,7 @@ use carrack_base::tls::{
     workload::{VerifiedWorkload, run_mtls_handshake},
 };
 use carrack_ports::{WallClock, error_chain::format_chain};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -100,7 +101,7 @@ impl Prober {
         ProbeResults {
             succeeded: self.shared.succeeded.load(Ordering::Relaxed),
             failed: self.shared.failed.load(Ordering::Relaxed),
-            failures: self.shared.failures.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            failures: self.shared.failures.lock().clone(),
             errors: errors.collect(),
         }
     }
@@ -174,7 +175,7 @@ impl Shared {
     fn fail(&self, text: String) {
         self.failed.fetch_add(1, Ordering::Relaxed);
 
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         if failures.len() == FAILURES_MAX {
             failures.pop_front();
         }

@@ -1,9 +1,10 @@
 //! Tests of CLI commands and their output, against a server with canned responses.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::{Router, body::Bytes, extract::Request, http::StatusCode, response::IntoResponse};
 use expect_test::expect;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
@@ -63,7 +64,7 @@ impl Canned {
         let handler = move |request: Request| {
             let namespace = request.headers().get("x-consul-namespace");
             let namespace = namespace.map(|value| value.to_str().expect("text").to_owned());
-            headers.lock().expect("poisoned lock").extend(namespace);
+            headers.lock().extend(namespace);
             let log = log.clone();
             let responses = responses.clone();
             async move { respond(request, &log, &responses).await }
@@ -103,11 +104,11 @@ impl Canned {
     }
 
     fn namespaces(&self) -> Vec<String> {
-        self.namespaces.lock().expect("poisoned lock").drain(..).collect()
+        self.namespaces.lock().drain(..).collect()
     }
 
     fn seen(&self) -> Vec<RecordedRequest> {
-        self.seen.lock().expect("poisoned lock").drain(..).collect()
+        self.seen.lock().drain(..).collect()
     }
 }
 
@@ -121,7 +122,7 @@ async fn respond(
     let body: Bytes = axum::body::to_bytes(request.into_body(), 1 << 20).await.expect("a body");
     let body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
 
-    log.lock().expect("poisoned lock").push((request_line.clone(), token, body));
+    log.lock().push((request_line.clone(), token, body));
     match responses.iter().find(|(route, ..)| *route == request_line) {
         Some((_, status, text)) => (StatusCode::from_u16(*status).expect("a status"), text.clone()),
         None => (StatusCode::NOT_FOUND, format!("no answer for {request_line}")),

@@ -3,7 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -53,6 +53,7 @@ use carrack_base::{
 };
 use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -376,7 +377,7 @@ impl Agent {
     /// Starts tasks that write leaves to files and keep them renewed. Errors are logged, and reported by
     /// [`StateCache::last_contact`].
     pub fn start_leaf_files(&self, configured_files: Vec<AgentFiles>, ports: &AgentPorts) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         for AgentFiles { files, token_file } in configured_files {
             let state_cache = self.api_state.state_cache.clone();
             let leaves = self.api_state.leaves.clone();
@@ -397,7 +398,7 @@ impl Agent {
     pub fn report_traffic(&self) {
         let api_state = self.api_state.clone();
         let work = async move { report(&api_state.link, &api_state.traffic).await };
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(run_until_stopped(self.stop.subscribe(), work));
+        self.tasks.lock().spawn(run_until_stopped(self.stop.subscribe(), work));
     }
 
     /// Starts serving workload identities to local programs on the agent's Unix socket.
@@ -422,8 +423,8 @@ impl Agent {
         let socket = Socket::open(&*ports.sockets, &path, authentication, self.api_state.clone(), fd_quota);
         let socket = socket.map_err(|source| AgentStartError::Socket { path, source })?;
 
-        *self.socket_logins.lock().unwrap_or_else(PoisonError::into_inner) = Some(socket.logins());
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(socket.serve(self.stop.subscribe()));
+        *self.socket_logins.lock() = Some(socket.logins());
+        self.tasks.lock().spawn(socket.serve(self.stop.subscribe()));
         Ok(())
     }
 
@@ -433,7 +434,7 @@ impl Agent {
         let acceptor = Acceptor::plain(Port::Metrics, ConnectionLimits::HTTP, self.api_state.metrics.clone());
         let acceptor = acceptor.with_fd_quota(ports.open_files.divide_by(METRICS_SHARE_DIVISOR).for_one_port());
 
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         let accepted = accept(acceptor, listener, &mut tasks);
         tasks.spawn(serve::serve(
             agent_api::monitoring_router(&self.api_state),
@@ -451,7 +452,7 @@ impl Agent {
 
     /// Logs the stopped agent out, deregisters it, and deletes its identity from the data directory.
     pub async fn leave(&self) {
-        let logins = self.socket_logins.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let logins = self.socket_logins.lock().take();
         let secrets = logins.map(|logins| logins.secrets()).unwrap_or_default();
 
         let left = match self.api_state.link.leave(&secrets).await {
@@ -469,7 +470,7 @@ impl Agent {
         self.api_state.registry.close();
         self.stop.send_replace(true);
 
-        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         let all_finished = async { while tasks.join_next().await.is_some() {} };
         if timeout(STOP_TIMEOUT, all_finished).await.is_err() {
             log::warn!("the agent's tasks did not stop in time");

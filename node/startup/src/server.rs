@@ -1,14 +1,12 @@
 //! The handle of a running server, and its shutdown sequence.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::time::format_short_duration;
 use carrack_base::{config::Config, data_directory::DataDirectory, log};
 use carrack_server::{ServerPorts, context::ServerContext};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
@@ -79,8 +77,7 @@ impl Server {
     /// Stops accepting clients, lets in-flight requests finish while Raft can still commit them, and closes the store
     /// cleanly.
     pub async fn stop(self) {
-        let ServerTasks { all_but_raft, raft_port } =
-            std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let ServerTasks { all_but_raft, raft_port } = std::mem::take(&mut *self.tasks.lock());
 
         self.stop.all_but_raft.send_replace(true);
         join_or_abort("some tasks", all_but_raft, STOP_TIMEOUT).await;

@@ -3,7 +3,7 @@
 use std::{
     net::{Ipv4Addr, Ipv6Addr},
     path::PathBuf,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use carrack_api::wan::{WanParts, WanService};
@@ -60,6 +60,7 @@ use carrack_server::{
     service::login::oidc::SignInService,
 };
 use futures::future::FutureExt;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{

@@ -1,6 +1,6 @@
 //! Starts all background tasks of a server, other than its listeners. Each task runs until the server stops.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use carrack_authority::federation::Datacenter;
 use carrack_base::{config::Recovery, tls::clock::TlsClock};
@@ -64,6 +64,7 @@ use carrack_server::{
     service::login::extension::ExtendLoginsTask,
     status::reports::{self, settings::shared_values},
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{

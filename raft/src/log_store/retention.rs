@@ -28,13 +28,13 @@ pub(crate) struct LogRetention {
 impl LogStore {
     /// Returns the total size of the commands in the entries after `after`, up to and including `last`.
     pub(crate) fn bytes_between(&self, after: Option<u64>, last: u64) -> usize {
-        self.window().bytes_between(after, last)
+        self.shared.window.lock().bytes_between(after, last)
     }
 
     /// Returns the last index to purge in the next step, or `None` if nothing should be purged. `snapshot` is the last
     /// index in the newest snapshot. A follower still needs the entries after `needed_after`.
     pub(crate) fn next_to_purge(&self, snapshot: u64, needed_after: Option<u64>, keep: LogRetention) -> Option<u64> {
-        self.window().next_to_purge(snapshot, needed_after, keep)
+        self.shared.window.lock().next_to_purge(snapshot, needed_after, keep)
     }
 
     /// Waits until every entry up to `last` is purged from disk. Returns `false` if that takes longer than `within`.

@@ -68,7 +68,7 @@ impl openraft::testing::log::StoreBuilder<TypeConfig, LogStore, StateMachine> fo
 
         let log = LogStore::open(OWNER, ports).await.unwrap();
         let (snapshots, loaded) = crate::snapshot::Snapshots::open(files, workers).await.unwrap();
-        self.directories.lock().unwrap().push(directory);
+        self.directories.lock().push(directory);
 
         let supports = carrack_authority::id::FeatureLevel::SUPPORTED;
         let digests = Arc::new(crate::state_digests::StateDigests::new(OWNER.node, std::time::Duration::from_secs(60)));

@@ -1,12 +1,7 @@
 //! gRPC channels to the other servers, over connections from the `Dialer`. A channel connects lazily, reconnects as
 //! needed, and looks up the peer's address for each connection attempt.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use carrack_authority::id::NodeId;
 use carrack_proto::{
@@ -15,6 +10,7 @@ use carrack_proto::{
 };
 use futures::future::select_ok;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tonic::{
     Code, ConnectError, GrpcMethod, Status,
     metadata::{Ascii, MetadataValue},
@@ -132,7 +128,7 @@ impl PeerChannels {
 
     /// Returns the shared channel for short RPCs to `node`.
     pub(crate) fn control(self: &Arc<Self>, node: u64, address: &str) -> Client {
-        let mut control = self.control.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut control = self.control.lock();
         match control.get(&node) {
             Some((known, client)) if known == address => client.clone(),
             _ => {

@@ -1,12 +1,10 @@
 //! Tracks when this server last received a message from the leader. openraft keeps reporting an unreachable leader
 //! until a new one is elected, which never happens without a quorum.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use carrack_authority::id::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The last leader that contacted this server, and the time of that contact.
@@ -24,7 +22,7 @@ struct Contact {
 impl LeaderContact {
     /// Records that a message from `leader` has just arrived.
     pub(crate) fn record(&self, leader: NodeId) {
-        let mut last = self.lock();
+        let mut last = self.0.lock();
         let released_at = last.filter(|last| last.leader == leader).and_then(|last| last.released_at);
         *last = Some(Contact { leader, at: Instant::now(), released_at });
     }
@@ -32,13 +30,13 @@ impl LeaderContact {
     /// Returns the time since the last message from `leader`. Returns `None` if there was none, or if another leader
     /// has sent one since.
     pub(crate) fn since(&self, leader: NodeId) -> Option<Duration> {
-        let last = *self.lock();
+        let last = *self.0.lock();
         last.filter(|last| last.leader == leader).map(|last| last.at.elapsed())
     }
 
     /// Records that this server has released the leader's lease.
     pub(crate) fn release_lease(&self) {
-        if let Some(last) = &mut *self.lock() {
+        if let Some(last) = &mut *self.0.lock() {
             last.released_at = Some(Instant::now());
         }
     }
@@ -46,14 +44,9 @@ impl LeaderContact {
     /// Returns whether the leader has sent a message within `lease`, and after this server had released its lease.
     /// openraft does not renew a released lease until the next term.
     pub(crate) fn is_lease_renewed(&self, lease: Duration) -> bool {
-        self.lock().is_some_and(|last| {
+        self.0.lock().is_some_and(|last| {
             last.released_at.is_some_and(|released_at| released_at < last.at) && last.at.elapsed() < lease
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Contact>> {
-        // Lock poisoning is harmless: each update is a single assignment.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,7 +6,7 @@
 use std::{
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -28,6 +28,7 @@ use carrack_proto::{
 };
 use futures::{Stream, StreamExt, future::join_all};
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, VoteRequest};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
@@ -305,7 +306,7 @@ impl Raft for RpcService {
                         yield append;
                     }
                     Err(status) => {
-                        *refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
+                        *refusal.lock() = Some(status);
                         return;
                     }
                 }
@@ -325,7 +326,7 @@ impl Raft for RpcService {
                 let response = response.map(|response| -> StreamAppendResult<TypeConfig> { response.map_err(Into::into) });
                 yield response.map_err(internal).and_then(|response| encoding.encode(&response).map_err(internal));
             }
-            let refused = refused.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let refused = refused.lock().take();
             if let Some(status) = refused {
                 yield Err(status);
             }

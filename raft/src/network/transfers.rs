@@ -3,13 +3,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use carrack_authority::id::NodeId;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// Interval between log messages about a transfer's progress.
@@ -63,22 +64,18 @@ impl Transfers {
         let progress =
             Arc::new(TransferProgress { last, bytes_in_all, started_at: Instant::now(), bytes, last_progress_ms });
 
-        self.lock().insert(peer, progress.clone());
+        self.active.lock().insert(peer, progress.clone());
         TransferGuard { transfers: self.clone(), peer, progress }
     }
 
     /// Returns the active transfers, by peer.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Transfer> {
-        self.lock().iter().map(|(peer, progress)| (*peer, progress.transfer())).collect()
+        self.active.lock().iter().map(|(peer, progress)| (*peer, progress.transfer())).collect()
     }
 
     /// Returns the time since `peer` last finished receiving a snapshot, or `None` if it never has.
     pub(crate) fn time_since_completed(&self, peer: NodeId) -> Option<Duration> {
-        lock(&self.completed_at).get(&peer).map(Instant::elapsed)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<TransferProgress>>> {
-        lock(&self.active)
+        self.completed_at.lock().get(&peer).map(Instant::elapsed)
     }
 }
 
@@ -111,7 +108,7 @@ impl TransferGuard {
 
     /// Records that the peer has received the whole snapshot.
     pub(crate) fn mark_completed(&self) {
-        lock(&self.transfers.completed_at).insert(self.peer, Instant::now());
+        self.transfers.completed_at.lock().insert(self.peer, Instant::now());
     }
 
     /// Logs the transfer's progress periodically, and returns once it has made no progress for `stall_timeout`.
@@ -138,16 +135,11 @@ impl TransferGuard {
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        let mut all = self.transfers.lock();
+        let mut all = self.transfers.active.lock();
         if all.get(&self.peer).is_some_and(|progress| Arc::ptr_eq(progress, &self.progress)) {
             all.remove(&self.peer);
         }
     }
-}
-
-fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Lock poisoning is harmless: each update is a single map operation.
-    map.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn millis(duration: Duration) -> u64 {

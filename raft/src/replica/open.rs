@@ -1,7 +1,7 @@
 //! Opens a replica: verifies the data on disk, then starts openraft and the background tasks.
 
 use std::{
-    sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
+    sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -9,6 +9,7 @@ use carrack_authority::id::{FeatureLevel, NodeId, StoreId};
 use carrack_ports::{Entropy, Files, WallClock, Workers, error_chain::format_chain};
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, watch},
     task::JoinSet,

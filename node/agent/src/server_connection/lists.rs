@@ -1,9 +1,6 @@
 //! Applies the CRLs and revoked leaves that arrive as deltas, and falls back to complete lists after a mismatch.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use carrack_authority::revocation::crl::{CRLS_MAX, Crl};
 use carrack_base::{log, telemetry::labels::DeltaOutcome};
@@ -11,6 +8,7 @@ use carrack_proto::{
     agent::ListUpdate,
     lists::{ListError, ReceivedList},
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -26,11 +24,11 @@ pub(super) struct DeltaFallback(Mutex<Option<Instant>>);
 
 impl DeltaFallback {
     fn start(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 
     pub(super) fn is_active(&self) -> bool {
-        let started_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let started_at = *self.0.lock();
         started_at.is_some_and(|started_at| started_at.elapsed() < FALLBACK_DURATION)
     }
 }

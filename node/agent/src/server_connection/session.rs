@@ -1,7 +1,5 @@
 //! One open stream to a server: sends subscriptions and applies the responses to the state cache.
 
-use std::sync::PoisonError;
-
 use carrack_authority::{access::acl::token::secret_digest, id::Revision, spiffe::Name, time::Timestamp};
 use carrack_base::log;
 use carrack_ports::error_chain::format_chain;
@@ -173,7 +171,7 @@ impl Session<'_> {
                 let contacts =
                     ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
                 if state_cache.update_bundle(revision, bundle) {
-                    *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
+                    *self.link.contacts.lock() = contacts;
 
                     self.outgoing.retain(|request| !matches!(request, follow_request::Payload::DisputedRoots(_)));
                     if let Some(bundle) = state_cache.bundle().filter(|bundle| !bundle.disputed_roots.is_empty()) {

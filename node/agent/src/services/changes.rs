@@ -63,7 +63,7 @@ impl Services {
             return Err(ServiceError::invalid("Namespace", "the namespace is deleted; use another one"));
         }
 
-        let file = complete_record(&self.table(), registrant, &mut record, replaces_checks)?;
+        let file = complete_record(&self.table.lock(), registrant, &mut record, replaces_checks)?;
         self.commit(&writer, file, Some(record)).await
     }
 
@@ -118,13 +118,13 @@ impl Services {
     }
 
     fn find_ttl_check(&self, registrant: &Registrant, id: &str) -> Result<CheckHandle, ServiceError> {
-        let table = self.table();
+        let table = self.table.lock();
         let (file, _) = registrant.find(&table, Selector::CheckId(id))?;
         table.handle(file, id).filter(|handle| handle.check.kind() == CheckKind::Ttl).ok_or(ServiceError::NotTtl)
     }
 
     fn find_tenant(&self, registrant: &Registrant, selector: Selector<'_>) -> Result<Name, ServiceError> {
-        registrant.find(&self.table(), selector).map(|(_, record)| record.tenant().clone())
+        registrant.find(&self.table.lock(), selector).map(|(_, record)| record.tenant().clone())
     }
 
     async fn change_instance(
@@ -152,7 +152,8 @@ impl Services {
         let writer = self.acquire_writer(&tenant).await?;
 
         // The registration may have been replaced during the wait.
-        let (file, record) = registrant.find(&self.table(), selector).map(|(file, record)| (file, record.clone()))?;
+        let (file, record) =
+            registrant.find(&self.table.lock(), selector).map(|(file, record)| (file, record.clone()))?;
         self.commit(&writer, file, change(record)).await
     }
 }

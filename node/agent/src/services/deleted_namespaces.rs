@@ -18,7 +18,8 @@ impl Services {
 
         while bundles.changed().await.is_ok() {
             let _writer = self.writer.acquire_for_agent().await;
-            let removed = self.table().remove_if(|record| self.is_namespace_deleted(&record.tenant().to_namespace()));
+            let removed =
+                self.table.lock().remove_if(|record| self.is_namespace_deleted(&record.tenant().to_namespace()));
 
             for instance in removed {
                 log::info!(%instance, "deregistered an instance because its namespace is deleted");

@@ -3,10 +3,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use carrack_authority::spiffe::Name;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(super) struct FairLimit {
@@ -63,7 +64,7 @@ impl Shares {
     }
 
     fn semaphore(&self, name: &Name) -> Arc<Semaphore> {
-        let mut semaphores = self.semaphores.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut semaphores = self.semaphores.lock();
         if let Some(semaphore) = semaphores.get(name).and_then(Weak::upgrade) {
             return semaphore;
         }

@@ -18,7 +18,7 @@ impl Services {
         namespace: &Name,
         id: &str,
     ) -> Result<ServiceInstance, ServiceError> {
-        let table = self.table();
+        let table = self.table.lock();
         let found = self.registry.select(|instance| {
             *instance.definition.id == *id && instance.definition.service.namespace() == namespace.as_str()
         });
@@ -32,13 +32,13 @@ impl Services {
 
     /// Returns the instances that a token may read, in one namespace or in all.
     pub fn instances(&self, authorizer: &Authorizer, namespace: Option<&Name>) -> Vec<ServiceInstance> {
-        let table = self.table();
+        let table = self.table.lock();
         self.readable(authorizer, namespace).iter().map(|local| describe_instance(&table, local)).collect()
     }
 
     /// Returns the checks of the instances that [`Self::instances`] returns.
     pub fn checks(&self, authorizer: &Authorizer, namespace: Option<&Name>, node: &Name) -> Vec<HealthCheck> {
-        let table = self.table();
+        let table = self.table.lock();
         self.readable(authorizer, namespace).iter().flat_map(|local| describe_checks(&table, local, node)).collect()
     }
 

@@ -17,7 +17,7 @@ impl Services {
     pub(super) async fn run_checks(self: &Arc<Self>) {
         let mut tasks = JoinSet::new();
         loop {
-            let new_checks = self.table().take_new_checks();
+            let new_checks = self.table.lock().take_new_checks();
             for handle in new_checks {
                 tasks.spawn(self.clone().monitor(handle));
             }
@@ -122,7 +122,7 @@ impl Services {
 
     async fn deregister_critical(&self, handle: &CheckHandle) -> Result<(), ServiceError> {
         let writer = self.acquire_writer(&handle.tenant).await?;
-        let Some(record) = self.table().record_of(handle).cloned() else { return Ok(()) };
+        let Some(record) = self.table.lock().record_of(handle).cloned() else { return Ok(()) };
 
         self.commit(&writer, handle.file, record.without(&handle.instance.id)).await?;
         log::info!(instance = %handle.instance, check = handle.check.id, "deregistered an instance that stayed critical");

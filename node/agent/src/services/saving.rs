@@ -36,7 +36,7 @@ impl Services {
         mut record: Option<Record>,
     ) -> Result<(), ServiceError> {
         if let Some(record) = &mut record {
-            let table = self.table();
+            let table = self.table.lock();
             table.check(file, record)?;
 
             if let Some(former) = table.record(file) {
@@ -49,7 +49,7 @@ impl Services {
 
         self.write(writer, file, record.as_ref()).await?;
 
-        let mut table = self.table();
+        let mut table = self.table.lock();
         match &record {
             Some(record) => table.put(file, record.clone())?,
             None => table.remove(file),
@@ -74,7 +74,7 @@ impl Services {
             }
         }
 
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.set_result(handle, status, output)?;
         if table.outdated.contains(&handle.file) {
             self.file_outdated.notify_one();
@@ -84,12 +84,12 @@ impl Services {
 
     async fn commit_status(&self, handle: &CheckHandle, status: CheckStatus, output: &str) -> Result<(), ServiceError> {
         let writer = self.writer.acquire(&handle.tenant).await;
-        let Some(record) = self.table().record_of(handle).cloned() else { return Ok(()) };
+        let Some(record) = self.table.lock().record_of(handle).cloned() else { return Ok(()) };
 
         let record = record.with_status(&handle.check.id, status);
         self.write(&writer, handle.file, Some(&record)).await?;
 
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.set_result(handle, status, output)?;
         confirm_write(&mut table, handle.file, Some(&record));
         Ok(())
@@ -101,7 +101,7 @@ impl Services {
         loop {
             self.file_outdated.notified().await;
 
-            let outdated = self.table().outdated.clone();
+            let outdated = self.table.lock().outdated.clone();
             let mut last_error = None;
             for file in outdated {
                 last_error = self.repair_file(file).await.err().or(last_error);
@@ -118,18 +118,18 @@ impl Services {
 
     async fn repair_file(&self, file: FileId) -> Result<(), ServiceError> {
         let writer = self.writer.acquire_for_agent().await;
-        if !self.table().outdated.contains(&file) {
+        if !self.table.lock().outdated.contains(&file) {
             return Ok(());
         }
 
-        let record = self.table().record(file).cloned();
+        let record = self.table.lock().record(file).cloned();
         self.write(&writer, file, record.as_ref()).await?;
-        confirm_write(&mut self.table(), file, record.as_ref());
+        confirm_write(&mut self.table.lock(), file, record.as_ref());
         Ok(())
     }
 
     async fn write(&self, _writer: &Permit, file: FileId, record: Option<&Record>) -> Result<(), ServiceError> {
-        self.table().outdated.insert(file);
+        self.table.lock().outdated.insert(file);
         self.file_outdated.notify_one();
 
         self.files.write(file, record).await.map_err(ServiceError::Storage)

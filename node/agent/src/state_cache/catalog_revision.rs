@@ -1,6 +1,6 @@
 //! The facts about the server connection that the agent needs to report its instances.
 
-use std::{net::IpAddr, sync::PoisonError};
+use std::net::IpAddr;
 
 use carrack_authority::id::Revision;
 use tokio::sync::watch;
@@ -30,11 +30,11 @@ impl StateCache {
 
     /// Returns the local IP address of the last connection to a server.
     pub fn local_address(&self) -> Option<IpAddr> {
-        *self.local_address.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.local_address.lock()
     }
 
     pub(crate) fn record_local_address(&self, address: IpAddr) {
-        *self.local_address.lock().unwrap_or_else(PoisonError::into_inner) = Some(address.to_canonical());
+        *self.local_address.lock() = Some(address.to_canonical());
     }
 
     /// Records a heartbeat or a disconnection. Heartbeats also pace the retries of failed catalog subscriptions.
@@ -42,9 +42,9 @@ impl StateCache {
         self.catalog_revision.send_if_modified(|current| std::mem::replace(current, revision) != revision);
 
         match revision {
-            CatalogRevision::Unknown => self.lock().catalog.reset_subscriptions(),
+            CatalogRevision::Unknown => self.topics.lock().catalog.reset_subscriptions(),
             CatalogRevision::Unsupported => {}
-            CatalogRevision::Known { .. } => self.lock().catalog.retry_failed(),
+            CatalogRevision::Known { .. } => self.topics.lock().catalog.retry_failed(),
         }
     }
 }

@@ -79,14 +79,14 @@ impl<V> CatalogWatch<V> {
 
     /// Sets the token that authorizes this watch, after its caller has logged in again.
     pub fn set_secret(&self, secret: Uuid) {
-        self.state_cache.lock().catalog.set_secret(&self.topic, self.id, secret);
+        self.state_cache.topics.lock().catalog.set_secret(&self.topic, self.id, secret);
         self.state_cache.request_queued.notify_one();
     }
 }
 
 impl<V> Drop for CatalogWatch<V> {
     fn drop(&mut self) {
-        self.state_cache.lock().catalog.remove_watch(&self.topic, self.id);
+        self.state_cache.topics.lock().catalog.remove_watch(&self.topic, self.id);
         self.state_cache.request_queued.notify_one();
     }
 }
@@ -124,7 +124,7 @@ impl StateCache {
         secret: Uuid,
         read: fn(&CachedValue) -> Option<V>,
     ) -> Result<CatalogWatch<V>, CatalogWatchError> {
-        let (id, mut cached) = self.lock().catalog.add_watch(&topic, secret)?;
+        let (id, mut cached) = self.topics.lock().catalog.add_watch(&topic, secret)?;
         self.request_queued.notify_one();
 
         cached.mark_changed();
@@ -132,7 +132,7 @@ impl StateCache {
     }
 
     pub(crate) fn update_endpoints(&self, service: &Name, received: Vec<Endpoint>) {
-        self.lock().catalog.update(&Topic::Endpoints(service.clone()), |cached, continuity| {
+        self.topics.lock().catalog.update(&Topic::Endpoints(service.clone()), |cached, continuity| {
             CachedValue::Endpoints(next_endpoints(cached.endpoints(), received, continuity).into())
         });
     }
@@ -140,12 +140,12 @@ impl StateCache {
     /// Unlike an empty list, a missing query takes effect even after an outage, because a query selects the identity
     /// that its clients accept.
     pub(crate) fn update_query(&self, name_or_id: &Name, target: Option<QueryTarget>) {
-        self.lock().catalog.update(&Topic::Query(name_or_id.clone()), |_, _| CachedValue::Query(target));
+        self.topics.lock().catalog.update(&Topic::Query(name_or_id.clone()), |_, _| CachedValue::Query(target));
     }
 
     /// Handles a subscription that the server has refused or ended. The cached value stays in use.
     pub(crate) fn on_catalog_topic_unavailable(&self, topic: &Topic, reason: String) {
-        self.lock().catalog.record_failure(topic, reason);
+        self.topics.lock().catalog.record_failure(topic, reason);
     }
 
     pub(super) fn next_catalog_request(&self) -> Option<TopicRequest> {
@@ -154,7 +154,7 @@ impl StateCache {
             return None;
         }
 
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         let Topics { slots, catalog, .. } = &mut *topics;
         catalog.next_request(|secret, service| {
             slots.get(&Topic::Token(secret_digest(secret))).is_some_and(|slot| match &*slot.state.borrow() {

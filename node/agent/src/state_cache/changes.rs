@@ -48,7 +48,7 @@ impl StateCache {
     /// [`Self::wait_for_permission_change`], this also detects a change that happened before the call.
     pub async fn wait_until_outdated(&self, secret: Uuid, known: &Arc<TokenPermissions>) {
         let topic = Topic::Token(secret_digest(&secret));
-        let Some(mut state) = self.lock().slots.get(&topic).map(|slot| slot.state.subscribe()) else { return };
+        let Some(mut state) = self.topics.lock().slots.get(&topic).map(|slot| slot.state.subscribe()) else { return };
 
         // An error means that the agent has unsubscribed, which also counts as a change.
         let _ = state

@@ -1,12 +1,10 @@
 //! Detects a new leaf that is not yet valid by this host's clock. Either that clock is behind the servers', or their
 //! clocks are temporarily ahead.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use carrack_authority::{issuance::BACKDATING, time::Timestamp};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// After receiving a leaf that is not yet valid, the agent requests no leaves for this long. The servers' clocks may be
@@ -22,13 +20,13 @@ impl NotYetValidLeaf {
     pub(super) fn record_leaf(&self, not_before: Timestamp, now: Timestamp) -> bool {
         let is_valid = not_before <= now;
         let evidence = (!is_valid).then(|| (not_before, Instant::now()));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = evidence;
+        *self.0.lock() = evidence;
         is_valid
     }
 
     /// Returns an error message if the latest leaf shows that this host's clock (`now`) is behind.
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
-        let evidence = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let evidence = *self.0.lock();
         let (not_before, _) = evidence.filter(|(_, received_at)| received_at.elapsed() < SKEW_EVIDENCE_TTL)?;
         let until_valid = not_before.since(now);
         // Leaves are backdated, so the actual skew is larger by that amount.

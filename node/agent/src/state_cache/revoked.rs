@@ -7,7 +7,7 @@ use super::{StateCache, Topic, TopicState};
 impl StateCache {
     /// Returns whether a leaf is revoked, according to the latest list from a server.
     pub(crate) fn is_revoked(&self, serial: &Serial) -> bool {
-        let topics = self.lock();
+        let topics = self.topics.lock();
         let state = topics.slots.get(&Topic::Revoked).map(|slot| slot.state.borrow());
         state.is_some_and(|state| matches!(&*state, TopicState::Revoked(revoked) if revoked.contains(serial)))
     }

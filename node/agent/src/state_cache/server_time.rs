@@ -1,12 +1,10 @@
 //! The time that a server reports when the agent connects, and in each heartbeat. It distinguishes a slow host clock from
 //! a certificate that was issued while the servers' clocks were ahead.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use carrack_authority::{issuance::BACKDATING, time::Timestamp};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::not_yet_valid::slow_clock_message;
@@ -22,20 +20,20 @@ pub(super) struct ServersTime(Mutex<Option<(Timestamp, Instant)>>);
 impl ServersTime {
     /// Returns whether the time has moved back so far that certificates may be postdated.
     pub(super) fn record(&self, time: Timestamp) -> bool {
-        let previous = self.0.lock().unwrap_or_else(PoisonError::into_inner).replace((time, Instant::now()));
+        let previous = self.0.lock().replace((time, Instant::now()));
         previous.is_some_and(|(previous_time, _)| previous_time.since(time) > BACKDATING)
     }
 
     /// Returns whether a certificate is known not to be valid yet by the servers' time.
     pub(super) fn is_postdated(&self, not_before: Timestamp) -> bool {
-        let report = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let report = *self.0.lock();
         report
             .is_some_and(|(time, received_at)| received_at.elapsed() < REPORT_TTL && not_before > time.plus(REPORT_TTL))
     }
 
     /// Returns an error message if this host's clock (`now`) is so far behind that new leaves are not valid here.
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
-        let (time, received_at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (time, received_at) = (*self.0.lock())?;
         let span = time.plus(received_at.elapsed()).since(now);
         (span > BACKDATING).then(|| slow_clock_message(span))
     }

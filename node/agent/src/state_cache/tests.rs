@@ -125,7 +125,7 @@ async fn unavailable_topic_is_reported_and_not_cached() {
     assert!(result.is_ok());
 
     report_unavailable();
-    assert!(state_cache.lock().slots.is_empty(), "without a subscription, a revocation would be missed");
+    assert!(state_cache.topics.lock().slots.is_empty(), "without a subscription, a revocation would be missed");
 }
 
 #[test]
@@ -156,7 +156,7 @@ async fn timed_out_lookup_reports_the_last_error_and_leaves_no_slot() {
 
     let result = state_cache.permissions(secret(1), soon()).await.err();
     assert_eq!(result, Some(CacheLookupError::NoResponse("a:8503: connection refused".into())));
-    assert!(state_cache.lock().slots.is_empty());
+    assert!(state_cache.topics.lock().slots.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -164,7 +164,7 @@ async fn cancelled_lookups_leave_no_slots_or_queued_requests() {
     let state_cache = state_cache();
     let lookup = |number| tokio::time::timeout(Duration::from_secs(1), state_cache.permissions(secret(number), soon()));
     assert!(lookup(1).await.is_err(), "its client closes the connection");
-    assert!(state_cache.lock().slots.is_empty());
+    assert!(state_cache.topics.lock().slots.is_empty());
 
     let (cancelled, result) = tokio::join!(lookup(2), state_cache.permissions(secret(2), soon()));
     assert!(
@@ -176,7 +176,7 @@ async fn cancelled_lookups_leave_no_slots_or_queued_requests() {
     for number in 0..100 {
         assert!(lookup(number).await.is_err());
     }
-    assert!(state_cache.lock().asks.is_none() && state_cache.lock().slots.is_empty());
+    assert!(state_cache.topics.lock().asks.is_none() && state_cache.topics.lock().slots.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -202,11 +202,11 @@ async fn least_recently_used_and_idle_tokens_are_evicted() {
     let requests = [state_cache.next_request(), state_cache.next_request()];
     let evicted = topic_of(1);
     assert!(requests.contains(&Some(TopicRequest::Unsubscribe(evicted))), "{requests:?}");
-    assert_eq!(state_cache.lock().slots.len(), TOPICS_MAX);
+    assert_eq!(state_cache.topics.lock().slots.len(), TOPICS_MAX);
 
     tokio::time::advance(IDLE_MAX).await;
     state_cache.unsubscribe_idle();
-    assert!(state_cache.lock().slots.is_empty());
+    assert!(state_cache.topics.lock().slots.is_empty());
 }
 
 pub(crate) fn bundle_update() -> BundleUpdate {

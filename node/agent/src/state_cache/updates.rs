@@ -60,7 +60,7 @@ impl StateCache {
     }
 
     pub(crate) fn update_permissions(&self, topic: &Topic, permissions: TokenPermissions) {
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         let Topics { slots, by_accessor, .. } = &mut *topics;
         if let Some(slot) = slots.get_mut(topic) {
             slot.accessor = Some(permissions.accessor);
@@ -110,14 +110,14 @@ impl StateCache {
     }
 
     fn update_topic(&self, topic: &Topic, state: TopicState) {
-        if let Some(slot) = self.lock().slots.get_mut(topic) {
+        if let Some(slot) = self.topics.lock().slots.get_mut(topic) {
             slot.is_stale = false;
             slot.state.send_replace(state);
         }
     }
 
     fn close_topic(&self, topic: &Topic, final_state: TopicState) {
-        let mut topics = self.lock();
+        let mut topics = self.topics.lock();
         if let Some(slot) = topics.slots.get(topic) {
             slot.state.send_replace(final_state);
         }
@@ -150,7 +150,7 @@ impl StateCache {
 
     /// Records that no server is connected.
     pub(crate) fn record_disconnect(&self, error: String) {
-        self.lock().asks = None;
+        self.topics.lock().asks = None;
         self.record_catalog_revision(CatalogRevision::Unknown);
         self.contact.send_modify(|contact| {
             contact.server = None;
@@ -162,6 +162,6 @@ impl StateCache {
     /// server has sent the state again.
     pub(crate) fn mark_stale(&self) {
         self.is_fresh.store(false, Ordering::Release);
-        self.lock().slots.values_mut().for_each(|slot| slot.is_stale = true);
+        self.topics.lock().slots.values_mut().for_each(|slot| slot.is_stale = true);
     }
 }

@@ -1,9 +1,6 @@
 //! State that a server's HTTP listeners share.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_agent::leaf_cache::LeafCache;
 use carrack_authority::{WatchKey, roots::root::Ca};
@@ -13,6 +10,7 @@ use carrack_server::{
     issuance::{held_leaves::report_held_leaves, local_leaf_source::LocalLeafSource},
 };
 use futures::future::select_all;
+use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -15,6 +15,7 @@ use axum::{
     extract::Request,
 };
 use carrack_inject::admission::REVIEW_BYTES_MAX;
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout, timeout_at},
@@ -63,7 +64,7 @@ impl UploadLimiter {
     }
 
     fn semaphore_for(&self, client: IpAddr) -> Arc<Semaphore> {
-        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_address = self.by_address.lock();
         if let Some(semaphore) = by_address.get(&client).and_then(Weak::upgrade) {
             return semaphore;
         }

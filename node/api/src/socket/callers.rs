@@ -2,12 +2,7 @@
 //! Unix peer credentials and its cgroup, or by the pod's platform token. The agent watches each token's permissions as it
 //! does for any other token, so deleting the token revokes the program's access immediately.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use carrack_agent::{
@@ -27,6 +22,7 @@ use carrack_base::{
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
 use carrack_server::{federation::forwarding::ForwardedRequest, service::parse_uuid};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
@@ -108,12 +104,6 @@ struct Login {
     retry_turn: tokio::sync::Mutex<()>,
 }
 
-impl Login {
-    fn secret(&self) -> MutexGuard<'_, Option<Uuid>> {
-        self.secret.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Returns whether a denial should be logged. A program that keeps retrying gets the reason every time, but the same
 /// reason is logged only once.
 fn is_new_denial(former: Option<&(Instant, String)>, reason: &str) -> bool {
@@ -174,7 +164,7 @@ impl Callers {
                 *last_denial = Some((Instant::now(), reason.clone()));
             }
         })?;
-        *login.secret() = Some(secret);
+        *login.secret.lock() = Some(secret);
         *last_denial = None;
 
         let permissions = self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
@@ -209,17 +199,17 @@ impl Callers {
 
     /// Returns the secrets of the cached login tokens.
     pub(super) fn secrets(&self) -> Vec<Uuid> {
-        let logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
-        logins.values().filter_map(|(_, login)| *login.secret()).collect()
+        let logins = self.logins.lock();
+        logins.values().filter_map(|(_, login)| *login.secret.lock()).collect()
     }
 
     /// Returns the program's cached token and its permissions, or `None` if the program has no valid token.
     async fn cached_permissions(&self, login: &Login) -> Option<Result<(Uuid, Arc<TokenPermissions>), IdentityError>> {
-        let secret = (*login.secret())?;
+        let secret = (*login.secret.lock())?;
         match self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await {
             Err(CacheLookupError::TokenNotFound) => {
                 // Clear the token only if a concurrent login has not replaced it.
-                login.secret().take_if(|cached| *cached == secret);
+                login.secret.lock().take_if(|cached| *cached == secret);
                 None
             }
             cached => Some(cached.map(|permissions| (secret, permissions)).map_err(IdentityError::from)),
@@ -241,7 +231,7 @@ impl Callers {
     fn login(&self, caller: &Caller) -> Arc<Login> {
         let key = self.login_key(caller);
 
-        let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logins = self.logins.lock();
         if logins.len() >= CALLERS_MAX && !logins.contains_key(&key) {
             // Evict only the least recently used login, because a pod cannot log in while its API server is down.
             let oldest = logins.iter().min_by_key(|(_, (used_at, _))| *used_at).map(|(key, _)| key.clone());

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -20,6 +20,7 @@ use carrack_base::{
 };
 use carrack_ports::BoxedStream;
 use futures::Stream;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::sleep,
@@ -71,13 +72,9 @@ struct ConnectionCounts {
 }
 
 impl ConnectionCounts {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ConnectionOwner, usize>> {
-        self.by_owner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Acquires a permit for one more connection of this caller. Returns `None` if a limit is reached.
     fn try_acquire(self: &Arc<Self>, caller: &Caller) -> Option<SocketPermit> {
-        let mut by_owner = self.lock();
+        let mut by_owner = self.by_owner.lock();
         let owner = ConnectionOwner::from(caller);
         let total: usize = by_owner.values().sum();
         let owner_count = by_owner.get(&owner).copied().unwrap_or_default();
@@ -98,7 +95,7 @@ struct SocketPermit {
 
 impl Drop for SocketPermit {
     fn drop(&mut self) {
-        let mut by_owner = self.open.lock();
+        let mut by_owner = self.open.by_owner.lock();
         self.open.fd_quota.release(by_owner.values().sum());
         if let Some(owner_count) = by_owner.get_mut(&self.owner) {
             *owner_count -= 1;
@@ -202,6 +199,6 @@ mod tests {
         assert!(acquire(1000, Workload::Pod { uid: "a".into(), container: "b".into() }).is_some());
 
         drop(permits);
-        assert!(acquire(1000, Workload::Process).is_some() && open.lock().is_empty());
+        assert!(acquire(1000, Workload::Process).is_some() && open.by_owner.lock().is_empty());
     }
 }

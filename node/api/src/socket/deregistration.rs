@@ -3,13 +3,11 @@
 //! Both must share a login, so the call needs no permission check and works while the servers are down. The registrant
 //! remembers the withdrawal, which therefore survives a restart of the agent.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use carrack_base::local_sockets::Caller;
 use carrack_proto::catalog::{DeregisterRequest, Deregistered, Registration};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::oneshot, time::timeout};
 use tonic::Status;
 
@@ -86,7 +84,7 @@ impl Registrants {
     }
 
     fn lock_open(&self) -> MutexGuard<'_, Vec<Registrant>> {
-        let mut registrants = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registrants = self.0.lock();
         registrants.retain(|registrant| !registrant.withdrawal.is_closed());
         registrants
     }

@@ -1,13 +1,11 @@
 //! Per-datacenter rate and concurrency limits on the WAN port. A datacenter that sends too many requests exhausts only
 //! its own quota.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{State, federation::DATACENTERS_MAX, spiffe::Name, x509::ServerId};
 use carrack_server::issuance::rate_limit::CsrRateLimiter;
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::Instant,
@@ -145,7 +143,7 @@ impl DatacenterQuotas {
     }
 
     fn find_or_create(table: &QuotaTable, datacenter: &Name) -> Arc<DatacenterQuota> {
-        let mut quotas = table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut quotas = table.lock();
         if quotas.len() >= 2 * DATACENTERS_MAX {
             // Evict the quotas that are not in use, such as those of removed datacenters.
             quotas.retain(|_, quota| Arc::strong_count(quota) > 1);

@@ -1,6 +1,8 @@
 //! When a verifier gets CRLs, and what is reported for it.
 
-use std::{future::ready, sync::Mutex};
+use std::future::ready;
+
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -31,12 +33,12 @@ async fn report(
     let problems = LeafFileProblems::default();
     let last = Mutex::new(None);
     let send = |report| {
-        *last.lock().unwrap() = Some(report);
+        *last.lock() = Some(report);
         ready(response.clone())
     };
 
     timeout(Duration::from_secs(5), subscriptions.report(&problems, send)).await.unwrap_err();
-    (last.into_inner().unwrap().unwrap(), problems.text())
+    (last.into_inner().unwrap(), problems.text())
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,10 +3,11 @@
 
 mod file;
 
-use std::{collections::BTreeMap, fmt, io, path::PathBuf, str::FromStr, sync::Mutex};
+use std::{collections::BTreeMap, fmt, io, path::PathBuf, str::FromStr};
 
 use carrack_authority::id::KeyId;
 pub use file::FileKeyStore;
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use crate::data_directory::DataDirectoryError;
@@ -181,42 +182,36 @@ pub struct MemoryKeyStore {
     slots: Mutex<BTreeMap<KeySlot, Zeroizing<Vec<u8>>>>,
 }
 
-impl MemoryKeyStore {
-    fn slots(&self) -> std::sync::MutexGuard<'_, BTreeMap<KeySlot, Zeroizing<Vec<u8>>>> {
-        self.slots.lock().expect("no code panics while it holds this lock")
-    }
-}
-
 impl KeyStore for MemoryKeyStore {
     fn read(&self, slot: KeySlot) -> Result<Option<Zeroizing<Vec<u8>>>, KeyStoreError> {
-        Ok(self.slots().get(&slot).cloned())
+        Ok(self.slots.lock().get(&slot).cloned())
     }
 
     fn write(&self, slot: KeySlot, bytes: &[u8]) -> Result<(), KeyStoreError> {
-        self.slots().insert(slot, Zeroizing::new(bytes.to_vec()));
+        self.slots.lock().insert(slot, Zeroizing::new(bytes.to_vec()));
         Ok(())
     }
 
     fn rename(&self, from: KeySlot, to: KeySlot) -> Result<(), KeyStoreError> {
-        let mut slots = self.slots();
+        let mut slots = self.slots.lock();
         let bytes = slots.remove(&from).ok_or(KeyStoreError::Missing { slot: from })?;
         slots.insert(to, bytes);
         Ok(())
     }
 
     fn delete(&self, slot: KeySlot) -> Result<(), KeyStoreError> {
-        self.slots().remove(&slot);
+        self.slots.lock().remove(&slot);
         Ok(())
     }
 
     fn list(&self) -> Result<Vec<KeySlot>, KeyStoreError> {
-        Ok(self.slots().keys().copied().collect())
+        Ok(self.slots.lock().keys().copied().collect())
     }
 }
 
 impl fmt::Debug for MemoryKeyStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.slots().keys()).finish()
+        f.debug_set().entries(self.slots.lock().keys()).finish()
     }
 }
 

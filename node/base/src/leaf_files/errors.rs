@@ -3,8 +3,9 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 /// The kind of problem that a managed directory can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +23,7 @@ pub struct LeafFileProblems(Mutex<BTreeMap<(PathBuf, LeafFileProblemKind), Strin
 impl LeafFileProblems {
     /// Records a problem, or clears it if `problem` is `None`.
     pub(crate) fn set(&self, directory: &Path, kind: LeafFileProblemKind, problem: Option<String>) {
-        let mut problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problems = self.0.lock();
         match problem {
             Some(problem) => problems.insert((directory.into(), kind), problem),
             None => problems.remove(&(directory.into(), kind)),
@@ -31,14 +32,14 @@ impl LeafFileProblems {
 
     /// Returns the number of directories whose files are out of date, and the number whose reload hook has failed.
     pub fn counts(&self) -> [usize; 2] {
-        let problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let problems = self.0.lock();
         [LeafFileProblemKind::Files, LeafFileProblemKind::ReloadHook]
             .map(|kind| problems.keys().filter(|(_, problem_kind)| *problem_kind == kind).count())
     }
 
     /// Returns all problems joined into one message, or `None` if there are none.
     pub fn text(&self) -> Option<String> {
-        let problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let problems = self.0.lock();
         let texts: Vec<&str> = problems.values().map(String::as_str).collect();
         (!texts.is_empty()).then(|| texts.join("; "))
     }

@@ -4,14 +4,7 @@
 
 mod roots;
 
-use std::{
-    convert::Infallible,
-    error::Error,
-    future::pending,
-    path::Path,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, error::Error, future::pending, path::Path, sync::Arc, time::Duration};
 
 use carrack_authority::{backoff::Backoff, key::Der};
 use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
@@ -104,7 +97,7 @@ pub struct LeafFileWriter {
 /// The state that the loops of one writer share.
 struct Output {
     /// Only the directory's worker thread takes this lock.
-    files: Arc<std::sync::Mutex<FileSet>>,
+    files: Arc<parking_lot::Mutex<FileSet>>,
     /// The CRLs that were last written. The lock is held during each update, and while the reload hook runs.
     written_crls: Mutex<Option<Arc<CrlSet>>>,
     /// Signals each update of the files.
@@ -426,8 +419,7 @@ impl LeafFileWriter {
         change: impl FnOnce(&mut FileSet) -> Result<(), FilesError> + Send + 'static,
     ) -> Result<(), FilesError> {
         let files = output.files.clone();
-        on_worker(&self.settings.directory, move |_| change(&mut files.lock().unwrap_or_else(PoisonError::into_inner)))
-            .await
+        on_worker(&self.settings.directory, move |_| change(&mut files.lock())).await
     }
 }
 

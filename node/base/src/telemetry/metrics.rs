@@ -4,13 +4,10 @@ mod alerts;
 mod register;
 mod workload;
 
-use std::{
-    fmt,
-    sync::{Mutex, MutexGuard},
-    time::Duration,
-};
+use std::{fmt, time::Duration};
 
 use carrack_authority::{id::NodeId, plan::waits::Wait, time::Timestamp};
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::text::encode,
     metrics::{
@@ -522,13 +519,13 @@ impl Metrics {
 
     /// Replaces the set of certificates whose expiry is exported.
     pub fn watch_certificates(&self, certificates: Vec<WatchedCertificate>) {
-        *self.expiry.lock() = certificates;
+        *self.expiry.watched.lock() = certificates;
     }
 
     /// Encodes all metrics in the OpenMetrics text format. Remaining certificate lifetimes are computed relative to
     /// `now`.
     pub fn encode(&self, now: Timestamp) -> Result<String, fmt::Error> {
-        let watched = self.expiry.lock();
+        let watched = self.expiry.watched.lock();
         self.expiry.fill(&watched, now);
 
         let mut text = String::new();
@@ -538,10 +535,6 @@ impl Metrics {
 }
 
 impl ExpiryGauges {
-    fn lock(&self) -> MutexGuard<'_, Vec<WatchedCertificate>> {
-        self.watched.lock().expect("no code panics while it holds this lock")
-    }
-
     fn fill(&self, watched: &[WatchedCertificate], now: Timestamp) {
         self.timestamp.clear();
         self.remaining.clear();

@@ -1,10 +1,7 @@
 //! Aggregates allowed and denied connections per client and service until they are reported. The counts come from local
 //! authorization decisions and from reports by other nodes.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use carrack_authority::{
     access::{
@@ -13,6 +10,7 @@ use carrack_authority::{
     },
     spiffe::{Name, SpiffeId},
 };
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 type Pair = (Name, SpiffeId);
@@ -30,7 +28,7 @@ impl Traffic {
         let allowed = u64::from(decision.is_allowed);
         let denied = u64::from(!decision.is_allowed);
 
-        let mut flows = self.lock();
+        let mut flows = self.flows.lock();
         let pair = (target.clone(), client.clone());
         let Some(flow) = flows.get_mut(&pair) else {
             let source = client.clone();
@@ -53,7 +51,7 @@ impl Traffic {
 
     /// Merges in counts that another node has recorded.
     pub fn add(&self, other: TrafficObservation) {
-        let mut flows = self.lock();
+        let mut flows = self.flows.lock();
         match flows.get_mut(&(other.destination.clone(), other.source.clone())) {
             Some(flow) => {
                 let allowed = flow.allowed;
@@ -77,7 +75,7 @@ impl Traffic {
 
     /// Removes and returns up to `limit` entries that are due to be reported.
     pub fn take(&self, limit: usize, is_due: impl Fn(&TrafficObservation) -> bool) -> Vec<TrafficObservation> {
-        let mut flows = self.lock();
+        let mut flows = self.flows.lock();
         let due: Vec<Pair> =
             flows.iter().filter(|(_, flow)| is_due(flow)).take(limit).map(|(pair, _)| pair.clone()).collect();
         due.iter().filter_map(|pair| flows.remove(pair)).collect()
@@ -90,12 +88,7 @@ impl Traffic {
 
     /// Returns whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
-        self.lock().is_empty()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Pair, TrafficObservation>> {
-        // Poisoning can be ignored, because a panic cannot leave the map partially updated.
-        self.flows.lock().unwrap_or_else(PoisonError::into_inner)
+        self.flows.lock().is_empty()
     }
 }
 

@@ -5,12 +5,13 @@ use std::{
     fmt, io,
     net::{IpAddr, Ipv6Addr},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{sync::Notify, time::Instant};
 
@@ -71,7 +72,7 @@ impl ConnectionSlot {
         let Some((connections, state)) = &self.0 else { return };
         // The connection may have just been evicted.
         if !state.is_authenticated.load(Ordering::Relaxed)
-            && connections.lock().unauthenticated.remove(&state.number).is_some()
+            && connections.counts.lock().unauthenticated.remove(&state.number).is_some()
         {
             state.is_authenticated.store(true, Ordering::Relaxed);
         }
@@ -138,7 +139,7 @@ impl ConnectionTracker {
     /// Admits a connection if the limits allow it. The connection is counted until the returned permit is dropped.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionPermit, ExceededLimit> {
         let client = client_key(address);
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         let ConnectionLimits { connections, connections_per_address, .. } = self.limits;
         let is_full = counts.total >= connections;
 
@@ -188,7 +189,7 @@ impl ConnectionTracker {
 
     /// Waits until at most [`EVICTED_OPEN_MAX`] evicted connections are still open.
     pub(super) async fn wait_for_evicted_to_close(&self) {
-        while self.lock().evicted_open > EVICTED_OPEN_MAX {
+        while self.counts.lock().evicted_open > EVICTED_OPEN_MAX {
             self.closed.notified().await;
         }
     }
@@ -219,7 +220,7 @@ impl ConnectionTracker {
     }
 
     fn warning_due(&self, kind: usize) -> Option<usize> {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         if counts.warned_at[kind].is_some_and(|time| time.elapsed() < WARNING_INTERVAL) {
             return None;
         }
@@ -229,7 +230,7 @@ impl ConnectionTracker {
     }
 
     fn release(&self, slot: &Result<Arc<SlotState>, ExceededLimit>) {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         match slot {
             Err(_) => counts.spare -= 1,
             Ok(state)
@@ -257,10 +258,6 @@ impl ConnectionTracker {
                 counts.per_address.remove(&client);
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ConnectionCounts> {
-        self.counts.lock().expect("no code panics while it holds this lock")
     }
 }
 
@@ -338,7 +335,7 @@ mod tests {
         drop(first);
         assert_eq!(gauge.get(), 2);
         connections.admit(address("192.0.2.1")).expect("the released slot must be available");
-        assert_eq!(connections.lock().per_address.len(), 2, "a client without connections is forgotten");
+        assert_eq!(connections.counts.lock().per_address.len(), 2, "a client without connections is forgotten");
     }
 
     #[test]
@@ -377,7 +374,7 @@ mod tests {
         first.slot().mark_authenticated();
         assert!(futures::poll!(Box::pin(second.slot().wait_for_eviction())).is_pending());
         drop(first);
-        assert_eq!(connections.lock().total, 3, "an evicted connection's slot is released only once");
+        assert_eq!(connections.counts.lock().total, 3, "an evicted connection's slot is released only once");
 
         [&second, &third].into_iter().for_each(|permit| permit.slot().mark_authenticated());
         assert_eq!(
@@ -387,7 +384,7 @@ mod tests {
         );
 
         drop(authenticated);
-        assert_eq!(connections.lock().total, 2);
+        assert_eq!(connections.counts.lock().total, 2);
     }
 
     #[tokio::test]
@@ -402,7 +399,7 @@ mod tests {
         assert!(futures::poll!(&mut closed).is_ready());
 
         drop(open);
-        let counts = connections.lock();
+        let counts = connections.counts.lock();
         assert_eq!((counts.evicted_open, counts.total), (0, 0));
     }
 

@@ -15,10 +15,7 @@ pub mod settings;
 pub mod signer;
 mod webhook;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use carrack_authority::access::login::KUBERNETES;
@@ -31,6 +28,7 @@ use carrack_base::{
     log,
 };
 use carrack_ports::{Entropy, error_chain::format_chain};
+use parking_lot::Mutex;
 use reqwest::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -165,7 +163,7 @@ impl Kubernetes {
     ) -> Result<Option<Arc<Zeroizing<String>>>, KubernetesError> {
         let Some(sealed) = &settings.token else { return Ok(None) };
 
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock();
         if let Some(cached) = tokens.get(method).filter(|cached| cached.sealed == *sealed) {
             return Ok(Some(cached.token.clone()));
         }
@@ -226,7 +224,7 @@ impl Kubernetes {
 
     /// Returns the cached client for an API server, so that logins reuse its connections.
     fn server(&self, remote: RemoteEndpoint) -> Result<Arc<ApiServer>, KubernetesError> {
-        let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut servers = self.servers.lock();
         if let Some(server) = servers.get(&remote) {
             return Ok(server.clone());
         }

@@ -3,11 +3,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use carrack_authority::{State, WatchKey, access::login::AuthMethod, id::Revision, levels::SELECTOR_ESCAPES};
 use carrack_base::expression::{Expression, ParseExpressionError};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// Maximum number of replaced or deleted selectors that the cache may hold in addition to the stored ones.
@@ -37,7 +38,7 @@ impl SelectorCache {
     /// Returns a stored selector in compiled form.
     pub fn get(&self, selector: &str, state: &State) -> Compiled {
         // The lock is held while compiling, so concurrent logins do not each compile the same selector.
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         if let Some(compiled) = entries.compiled.get(selector) {
             return compiled.clone();
         }
@@ -130,6 +131,6 @@ mod tests {
         assert!(Arc::ptr_eq(&get(0), &get(0)));
 
         (0..3 * UNUSED_MAX).for_each(|number| drop(get(number)));
-        assert!(cache.0.lock().unwrap().compiled.len() <= UNUSED_MAX);
+        assert!(cache.0.lock().compiled.len() <= UNUSED_MAX);
     }
 }

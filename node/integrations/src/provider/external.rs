@@ -1,14 +1,12 @@
 //! External CA providers, as configured by operators. Their settings are sealed in the replicated state, and a server
 //! decrypts them when it signs with the provider.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{id::Revision, roots::external_ca::ExternalProvider, time::Timestamp};
 use carrack_base::keys::secret::KeyFactory;
 use carrack_ports::{Entropy, Workers};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zeroize::Zeroizing;
@@ -140,7 +138,7 @@ impl ExternalProviders {
 
     /// Returns the provider for a record. The instance and its session are reused until the settings change.
     pub(super) fn open(&self, record: &ExternalProvider) -> Result<Arc<dyn CaProvider>, ProviderError> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if let Some(cached) = cache.get(&record.id).filter(|cached| cached.revision == record.modified) {
             return Ok(cached.provider.clone());
         }

@@ -1,11 +1,7 @@
 //! The registry of a server's CA providers. Each root names its provider. During a migration between providers, both
 //! stay in use until the previous root is pruned.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{
     State,
@@ -19,6 +15,7 @@ use carrack_authority::{
 };
 use carrack_base::telemetry::expiry::WatchedCertificate;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{

@@ -13,11 +13,7 @@ pub mod settings;
 mod tls;
 pub(crate) mod transit;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{
     id::{KeyId, Serial},
@@ -44,6 +40,7 @@ use carrack_base::{
 };
 use carrack_ports::{Entropy, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -150,7 +147,7 @@ impl VaultProvider {
         };
 
         // Until a root is known in this mount, carrack may need to generate one.
-        let generates_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        let generates_root = self.references.lock().is_empty();
         let required = RequiredPermissions {
             mount: &self.settings.root_path,
             generates_root,
@@ -237,7 +234,7 @@ impl VaultProvider {
         };
 
         let id = root_id(&root.facts);
-        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(id, issuer.reference.clone());
+        self.references.lock().insert(id, issuer.reference.clone());
         Ok(NewRoot {
             id,
             provider: self.id.clone(),
@@ -327,7 +324,7 @@ impl VaultProvider {
 
     /// Looks up the Vault issuer reference of a root. Returns `None` if the mount does not have the root and its key.
     async fn find(&self, root: &Root) -> Result<Option<String>, ProviderError> {
-        if let Some(cached) = self.references.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
+        if let Some(cached) = self.references.lock().get(&root.material.id) {
             return Ok(Some(cached.clone()));
         }
 
@@ -350,7 +347,7 @@ impl VaultProvider {
         }
 
         let Some(VaultIssuer { reference, .. }) = found else { return Ok(None) };
-        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(root.material.id, reference.clone());
+        self.references.lock().insert(root.material.id, reference.clone());
         Ok(Some(reference))
     }
 
@@ -391,7 +388,7 @@ impl VaultProvider {
 
     /// Checks the permissions that an existing root needs, unless a check succeeded recently.
     async fn recheck_permissions(&self) -> Result<(), ProviderError> {
-        let permissions_checked_at = || self.permissions_checked_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let permissions_checked_at = || self.permissions_checked_at.lock();
         if permissions_checked_at().is_some_and(|at| at.elapsed() < PERMISSION_CHECK_INTERVAL) {
             return Ok(());
         }

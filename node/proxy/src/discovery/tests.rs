@@ -1,10 +1,6 @@
 //! The discovery clients against an in-memory agent, with a paused clock.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Arc, Mutex},
-};
+use std::{io, path::Path, sync::Arc};
 
 use carrack_authority::{
     catalog::{Endpoint, EndpointHealth},
@@ -29,6 +25,7 @@ use futures::{
     future::{BoxFuture, ready},
     stream,
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{copy_bidirectional, duplex},
     sync::watch,
@@ -58,7 +55,7 @@ impl MockAgent {
     }
 
     pub(crate) fn restart(&self) {
-        self.connections.lock().unwrap().abort_all();
+        self.connections.lock().abort_all();
     }
 }
 
@@ -71,7 +68,7 @@ impl LocalSockets for MockAgent {
         let (client, mut from_client) = duplex(1 << 16);
         let (server, mut to_server) = duplex(1 << 16);
         let relay = async move { copy_bidirectional(&mut from_client, &mut to_server).await.is_ok() };
-        self.connections.lock().unwrap().spawn(relay);
+        self.connections.lock().spawn(relay);
 
         let incoming = stream::iter([io::Result::Ok(server)]).chain(stream::pending());
         tokio::spawn(Server::builder().serve_with_incoming(DiscoveryServer::new(self.clone()), incoming));
@@ -90,7 +87,7 @@ impl Discovery for MockAgent {
         request: Request<Streaming<Registration>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
         let (responder, responses) = mpsc::channel(4);
-        self.registrations.lock().unwrap().push((request.into_inner(), responder));
+        self.registrations.lock().push((request.into_inner(), responder));
         Ok(Response::new(responses))
     }
 
@@ -100,7 +97,7 @@ impl Discovery for MockAgent {
 
     async fn watch_query(&self, _: Request<WatchQueryRequest>) -> Result<Response<Self::WatchQueryStream>, Status> {
         let (responder, responses) = mpsc::channel(4);
-        self.queries.lock().unwrap().push(responder);
+        self.queries.lock().push(responder);
         Ok(Response::new(responses))
     }
 
@@ -109,7 +106,7 @@ impl Discovery for MockAgent {
         _: Request<WatchEndpointsRequest>,
     ) -> Result<Response<Self::WatchEndpointsStream>, Status> {
         let (responder, responses) = mpsc::channel(4);
-        self.watches.lock().unwrap().push(responder);
+        self.watches.lock().push(responder);
         Ok(Response::new(responses))
     }
 }
@@ -124,8 +121,8 @@ pub(crate) async fn wait_until(condition: impl Fn() -> bool) {
 }
 
 pub(crate) async fn next_call<T>(calls: &Mutex<Vec<T>>) -> T {
-    wait_until(|| !calls.lock().unwrap().is_empty()).await;
-    calls.lock().unwrap().remove(0)
+    wait_until(|| !calls.lock().is_empty()).await;
+    calls.lock().remove(0)
 }
 
 pub(crate) fn service(number: usize) -> Name {
@@ -164,11 +161,11 @@ async fn subscriptions_are_shared_and_spread_over_connections() {
     let open: Vec<_> =
         (0..=SUBSCRIPTIONS_PER_CONNECTION_MAX).map(|number| subscriptions.subscribe(&service(number))).collect();
     assert!(Arc::ptr_eq(&open[0], &subscriptions.subscribe(&service(0))));
-    wait_until(|| agent.watches.lock().unwrap().len() == open.len()).await;
-    assert_eq!(agent.connections.lock().unwrap().len(), 2);
+    wait_until(|| agent.watches.lock().len() == open.len()).await;
+    assert_eq!(agent.connections.lock().len(), 2);
 
     drop(open);
-    wait_until(|| agent.watches.lock().unwrap().iter().all(Responder::is_closed)).await;
+    wait_until(|| agent.watches.lock().iter().all(Responder::is_closed)).await;
 }
 
 #[tokio::test(start_paused = true)]

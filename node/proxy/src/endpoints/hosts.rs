@@ -62,7 +62,7 @@ impl Endpoints {
     /// started it.
     pub(super) fn start_lookups(self: &Arc<Self>) {
         let now = Instant::now();
-        for (index, host) in self.lock().hosts.iter_mut().enumerate() {
+        for (index, host) in self.state.lock().hosts.iter_mut().enumerate() {
             if matches!(host.lookup, Lookup::DueAt(due) if now >= due) {
                 host.lookup = Lookup::RunningSince(now);
                 let endpoints = self.clone();
@@ -73,7 +73,7 @@ impl Endpoints {
     }
 
     fn finish_lookup(&self, index: usize, result: io::Result<Vec<SocketAddr>>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let State { hosts, health, .. } = &mut *state;
         let host = &mut hosts[index];
         host.lookup = Lookup::DueAt(Instant::now() + LOOKUP_TTL);

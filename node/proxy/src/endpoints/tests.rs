@@ -45,14 +45,14 @@ impl RelayNetwork for MockNetwork {
     }
 
     fn resolve(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        let Some(ports) = self.dns.lock().unwrap().clone() else { return pending().boxed() };
+        let Some(ports) = self.dns.lock().clone() else { return pending().boxed() };
         ready(Ok(ports.into_iter().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect())).boxed()
     }
 
     /// The server's handshake is its port.
     fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<BoxedRelayStream>> {
-        self.attempts.lock().unwrap().push(address);
-        let stream: BoxedStream = match self.faults.lock().unwrap().get(&address.port()) {
+        self.attempts.lock().push(address);
+        let stream: BoxedStream = match self.faults.lock().get(&address.port()) {
             Some(Fault::Refused) => return ready(Err(io::ErrorKind::ConnectionRefused.into())).boxed(),
             Some(Fault::BlackHole) => return pending().boxed(),
             Some(Fault::BadHandshake) => Box::new(empty()),
@@ -86,30 +86,30 @@ pub(crate) async fn reach_often(endpoints: &Arc<Endpoints>, count: usize) -> Vec
 #[tokio::test(start_paused = true)]
 async fn connections_are_balanced_across_listed_and_resolved_addresses() {
     let (network, endpoints) = endpoints("127.0.0.1:1,db.test:9", Selection::RoundRobin);
-    *network.dns.lock().unwrap() = Some(vec![2, 3]);
+    *network.dns.lock() = Some(vec![2, 3]);
     assert_eq!(reach_often(&endpoints, 6).await, [1, 2, 3, 1, 2, 3]);
 
-    *network.dns.lock().unwrap() = Some(vec![4]);
+    *network.dns.lock() = Some(vec![4]);
     sleep(LOOKUP_TTL).await;
     assert_eq!(reach_often(&endpoints, 4).await, [4, 1, 4, 1]);
-    assert_eq!(endpoints.lock().health.len(), 2);
+    assert_eq!(endpoints.state.lock().health.len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_address_delays_only_one_connection_per_retry_and_is_used_again_later() {
     for fault in [Fault::Refused, Fault::BlackHole, Fault::BadHandshake, Fault::SilentHandshake] {
         let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", Selection::RoundRobin);
-        network.faults.lock().unwrap().insert(1, fault);
+        network.faults.lock().insert(1, fault);
 
         for retries in 1..=5 {
             let started = Instant::now();
             assert_eq!(reach_often(&endpoints, 4).await, [2, 3, 2, 3]);
             assert!(started.elapsed() <= ATTEMPT_DELAY);
-            assert_eq!(network.attempts.lock().unwrap().iter().filter(|address| address.port() == 1).count(), retries);
+            assert_eq!(network.attempts.lock().iter().filter(|address| address.port() == 1).count(), retries);
             sleep(BACKOFF_MAX).await;
         }
 
-        network.faults.lock().unwrap().clear();
+        network.faults.lock().clear();
         assert_eq!(reach_often(&endpoints, 4).await, [1, 2, 3, 1]);
     }
 }
@@ -117,11 +117,11 @@ async fn a_dead_address_delays_only_one_connection_per_retry_and_is_used_again_l
 #[tokio::test(start_paused = true)]
 async fn addresses_that_are_down_are_tried_when_no_other_is_left() {
     let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2", Selection::RoundRobin);
-    *network.faults.lock().unwrap() = BTreeMap::from([(1, Fault::Refused), (2, Fault::BlackHole)]);
+    *network.faults.lock() = BTreeMap::from([(1, Fault::Refused), (2, Fault::BlackHole)]);
     let error = reach(&endpoints).await.unwrap_err().to_string();
     assert_eq!(error, "127.0.0.1:1: connection refused; 127.0.0.1:2: timed out");
 
-    network.faults.lock().unwrap().remove(&2);
+    network.faults.lock().remove(&2);
     assert_eq!(reach(&endpoints).await.unwrap(), 2);
 }
 
@@ -130,11 +130,11 @@ async fn a_dns_outage_keeps_the_last_addresses() {
     let (network, endpoints) = endpoints("db.test:9", Selection::RoundRobin);
     assert_eq!(reach(&endpoints).await.unwrap_err().to_string(), "cannot resolve db.test:9: timed out");
 
-    *network.dns.lock().unwrap() = Some(vec![1]);
+    *network.dns.lock() = Some(vec![1]);
     sleep(LOOKUP_TTL).await;
     assert_eq!(reach(&endpoints).await.unwrap(), 1);
 
-    *network.dns.lock().unwrap() = None;
+    *network.dns.lock() = None;
     for _ in 0..3 {
         sleep(ATTEMPT_TIMEOUT + LOOKUP_TTL).await;
         let started = Instant::now();
@@ -148,9 +148,9 @@ async fn localhost_means_both_loopback_addresses_without_dns() {
     let (network, endpoints) = endpoints("localhost:1", Selection::First);
     reach_often(&endpoints, 2).await;
 
-    network.faults.lock().unwrap().insert(1, Fault::Refused);
+    network.faults.lock().insert(1, Fault::Refused);
     reach(&endpoints).await.unwrap_err();
-    let attempts: Vec<String> = network.attempts.lock().unwrap().iter().map(ToString::to_string).collect();
+    let attempts: Vec<String> = network.attempts.lock().iter().map(ToString::to_string).collect();
     assert_eq!(attempts, ["127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1", "[::1]:1"]);
 }
 
@@ -161,7 +161,7 @@ async fn a_later_group_is_used_only_while_all_earlier_addresses_are_down() {
         assert_eq!(reach_often(&endpoints, 2).await, [1, 2]);
 
         for (port, replacement) in [(1, 2), (2, 3), (3, 4)] {
-            network.faults.lock().unwrap().insert(port, fault);
+            network.faults.lock().insert(port, fault);
             for _ in 0..3 {
                 let started = Instant::now();
                 assert_eq!(reach(&endpoints).await.unwrap(), replacement);
@@ -169,7 +169,7 @@ async fn a_later_group_is_used_only_while_all_earlier_addresses_are_down() {
             }
         }
 
-        network.faults.lock().unwrap().remove(&2);
+        network.faults.lock().remove(&2);
         sleep(BACKOFF_MAX).await;
         assert_eq!(reach_often(&endpoints, 3).await, [2; 3]);
     }
@@ -185,7 +185,7 @@ async fn a_distant_group_is_preferred_to_a_near_one_and_needs_one_attempt_per_co
 
     for expected_attempts in [2, 1, 1, 1] {
         assert_eq!(endpoints.connect(handshake).await.unwrap(), 0);
-        assert_eq!(network.attempts.lock().unwrap().drain(..).count(), expected_attempts);
+        assert_eq!(network.attempts.lock().drain(..).count(), expected_attempts);
     }
 }
 
@@ -207,7 +207,7 @@ async fn a_rejected_certificate_is_retried_on_a_gateway_before_the_next_group_is
         (Selection::RoundRobin, 1, 1, 2),
     ] {
         let (network, endpoints) = endpoints("127.0.0.1:1@127.0.0.1:2", selection);
-        let attempts = || network.attempts.lock().unwrap().len();
+        let attempts = || network.attempts.lock().len();
         let handshake = |_, group| {
             let is_rejected = group == 0 && attempts() <= rejections;
             ready(if is_rejected { Err(io::Error::other(CertificateRejected("revoked".into()))) } else { Ok(group) })
@@ -222,13 +222,13 @@ async fn a_rejected_certificate_is_retried_on_a_gateway_before_the_next_group_is
 #[tokio::test(start_paused = true)]
 async fn a_restarted_instance_is_used_again_after_the_shortest_backoff() {
     let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2", Selection::Distant);
-    network.faults.lock().unwrap().insert(1, Fault::Refused);
+    network.faults.lock().insert(1, Fault::Refused);
     for _ in 0..9 {
         assert_eq!(reach(&endpoints).await.unwrap(), 2);
         sleep(BACKOFF_MIN).await;
     }
 
-    network.faults.lock().unwrap().clear();
+    network.faults.lock().clear();
     assert_eq!(reach(&endpoints).await.unwrap(), 1);
 }
 
@@ -253,10 +253,10 @@ async fn catalog_health_orders_instances_and_an_update_keeps_their_backoff() {
     publish(&endpoints, instances);
     assert_eq!(reach_often(&endpoints, 2).await, [3, 3]);
 
-    network.faults.lock().unwrap().insert(3, Fault::Refused);
+    network.faults.lock().insert(3, Fault::Refused);
     assert_eq!(reach(&endpoints).await.unwrap(), 2);
 
-    network.faults.lock().unwrap().clear();
+    network.faults.lock().clear();
     publish(&endpoints, instances);
     assert_eq!(reach(&endpoints).await.unwrap(), 2);
 
@@ -284,10 +284,10 @@ async fn catalog_connections_wait_for_the_first_list_for_a_limited_time() {
 async fn catalog_with_many_dead_instances_leaves_attempts_for_the_next_group() {
     let (network, endpoints) = catalog_endpoints(&["127.0.0.1:9000".into()], 0);
     publish(&endpoints, (1..=2_000).map(|port| (port, Passing)));
-    network.faults.lock().unwrap().extend((1..=2_000).map(|port| (port, Fault::Refused)));
+    network.faults.lock().extend((1..=2_000).map(|port| (port, Fault::Refused)));
 
     assert_eq!(reach(&endpoints).await.unwrap(), 9000);
-    assert_eq!(network.attempts.lock().unwrap().len(), REMOTES_MAX + 1);
+    assert_eq!(network.attempts.lock().len(), REMOTES_MAX + 1);
 }
 
 #[tokio::test(start_paused = true)]

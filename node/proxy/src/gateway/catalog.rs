@@ -1,12 +1,9 @@
 //! A gateway's use of the catalog: its own registration, and the subscriptions of its catalog routes.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_base::{local_sockets::LocalSockets, log, log_limiter::LogLimiter, network::relay::RelayNetwork};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::sleep};
 
 use super::{GatewayRegistration, catalog_routes::CatalogRoutes};
@@ -77,7 +74,7 @@ impl CatalogClient {
     }
 
     pub(super) fn routes(&self) -> MutexGuard<'_, CatalogRoutes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 
     async fn register(&self) {

@@ -3,10 +3,10 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
@@ -39,7 +39,7 @@ impl LoopDetector {
     /// Returns `None` if this ClientHello is already being forwarded, or has just failed.
     pub(super) fn enter(&self, hello: &[u8]) -> Option<ForwardingGuard<'_>> {
         let fingerprint = Sha256::digest(hello).into();
-        let mut state = self.lock();
+        let mut state = self.0.lock();
 
         while let Some(&(at, oldest)) = state.failed.front()
             && (state.failed.len() > FAILURES_MAX || at.elapsed() >= FAILURE_TTL)
@@ -49,10 +49,6 @@ impl LoopDetector {
         }
 
         state.known.insert(fingerprint).then(|| ForwardingGuard { detector: self, fingerprint, has_succeeded: false })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Fingerprints> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -64,7 +60,7 @@ impl ForwardingGuard<'_> {
 
 impl Drop for ForwardingGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.detector.lock();
+        let mut state = self.detector.0.lock();
         if self.has_succeeded {
             state.known.remove(&self.fingerprint);
         } else {
@@ -91,6 +87,6 @@ mod tests {
         assert!(detector.enter(b"a").is_some());
 
         (0..FAILURES_MAX + 9).for_each(|number| drop(detector.enter(&number.to_be_bytes())));
-        assert_eq!(detector.lock().known.len(), FAILURES_MAX + 1);
+        assert_eq!(detector.0.lock().known.len(), FAILURES_MAX + 1);
     }
 }

@@ -1,11 +1,9 @@
 //! Limits the connections that have not sent a complete ClientHello. At the limit, a new connection evicts the oldest
 //! one, so that idle connections cannot lock out real clients.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub(super) struct PendingHellos {
@@ -24,7 +22,7 @@ struct WaiterGuard<'a>(&'a PendingHellos, u64);
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().senders.remove(&self.1);
+        self.0.state.lock().senders.remove(&self.1);
     }
 }
 
@@ -45,7 +43,7 @@ impl PendingHellos {
     }
 
     fn add(&self, sender: oneshot::Sender<()>) -> WaiterGuard<'_> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let number = state.next_number;
         state.next_number += 1;
         state.senders.insert(number, sender);
@@ -53,10 +51,6 @@ impl PendingHellos {
             state.senders.pop_first();
         }
         WaiterGuard(self, number)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiters> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -78,6 +72,6 @@ mod tests {
         assert!(futures::poll!(&mut waiters[1]).is_pending());
 
         drop(waiters);
-        assert!(hellos.lock().senders.is_empty());
+        assert!(hellos.state.lock().senders.is_empty());
     }
 }

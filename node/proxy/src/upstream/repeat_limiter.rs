@@ -1,8 +1,7 @@
 //! Rate-limits a log line while its cause stays the same. A service without healthy instances fails every connection.
 
-use std::sync::{Mutex, PoisonError};
-
 use carrack_base::log_limiter::LogLimiter;
+use parking_lot::Mutex;
 
 /// The latest cause, and the limiter of its repetitions.
 #[derive(Default)]
@@ -11,7 +10,7 @@ pub(super) struct RepeatLimiter(Mutex<(String, LogLimiter)>);
 impl RepeatLimiter {
     /// Returns whether to log a failure. A changed cause is always logged.
     pub(super) fn admit(&self, cause: String) -> bool {
-        let (latest, limiter) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (latest, limiter) = &mut *self.0.lock();
         if *latest != cause {
             *latest = cause;
             *limiter = LogLimiter::default();

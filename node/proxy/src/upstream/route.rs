@@ -1,10 +1,7 @@
 //! A route pairs the addresses of an upstream with the identities that they must present. One connection uses one
 //! route, so it never combines the addresses of one service with the identity of another.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{io, sync::Arc};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::{
@@ -15,6 +12,7 @@ use carrack_base::{
     },
 };
 use futures::TryFutureExt;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
 use super::expected_peer;
@@ -91,7 +89,7 @@ impl RouteBuilder {
     }
 
     pub(super) fn subscriptions(&self) -> MutexGuard<'_, Subscriptions> {
-        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.subscriptions.lock()
     }
 
     pub(super) fn sni(&self, upstream: &Upstream, group: &RemoteGroup) -> Result<Option<SniName>, SniRequired> {

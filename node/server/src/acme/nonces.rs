@@ -4,10 +4,7 @@
 //! A nonce is a counter with a MAC, so the server stores only the redeemed ones. Unauthenticated clients can therefore
 //! request any number of nonces without displacing those of others.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, OnceLock},
-};
+use std::{collections::BTreeSet, sync::OnceLock};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::http::Method;
@@ -15,14 +12,13 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{State, id::NodeId};
 use carrack_base::{jwt::flattened::hmac_sha256, log};
 use carrack_ports::Entropy;
+use parking_lot::Mutex;
 
 use super::{
     PEER_NONCE_PATH,
     problem::{Problem, ProblemType},
 };
-use crate::{
-    cluster::peer_calls, context::ServerContext, federation::forwarding::ForwardedRequest, status::reports::lock,
-};
+use crate::{cluster::peer_calls, context::ServerContext, federation::forwarding::ForwardedRequest};
 
 /// The number of redeemed nonces that are remembered. Every nonce that is older than those is refused.
 const REDEEMED_MAX: usize = 65_536;
@@ -62,7 +58,7 @@ impl Nonces {
             key
         });
 
-        let mut counters = lock(&self.counters);
+        let mut counters = self.counters.lock();
         counters.last += 1;
         encode(key, node, counters.last)
     }
@@ -74,7 +70,7 @@ impl Nonces {
             return false;
         }
 
-        let mut counters = lock(&self.counters);
+        let mut counters = self.counters.lock();
         let is_unused = counter > counters.floor && counters.redeemed.insert(counter);
         if counters.redeemed.len() > REDEEMED_MAX {
             counters.floor = counters.redeemed.pop_first().unwrap_or(counters.floor);
@@ -126,7 +122,7 @@ mod tests {
         assert!(nonces.redeem(&nonce(2)) && nonces.redeem(&nonce(1)) && !nonces.redeem(&nonce(1)));
 
         assert!((3..=REDEEMED_MAX + 2).all(|counter| nonces.redeem(&nonce(counter))));
-        assert_eq!(lock(&nonces.counters).redeemed.len(), REDEEMED_MAX);
+        assert_eq!(nonces.counters.lock().redeemed.len(), REDEEMED_MAX);
         assert!((1..=3).all(|counter| !nonces.redeem(&nonce(counter))));
     }
 }

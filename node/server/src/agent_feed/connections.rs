@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
@@ -21,6 +21,7 @@ use carrack_authority::{
 use carrack_base::log;
 use carrack_proto::raft::{AgentHere, AgentsHere};
 use carrack_raft::{AgentRegistry, Replica};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::{Duration, Instant, sleep_until, timeout},
@@ -160,20 +161,20 @@ pub async fn announce_agents(replica: Replica, agents: Arc<ConnectedAgents>, mut
 impl ConnectedAgents {
     /// Returns the agents that currently have a stream, indexed by public key.
     pub fn by_key(&self) -> BTreeMap<Digest, ConnectedAgent> {
-        let agents = self.lock();
+        let agents = self.by_key.lock();
         let connected = agents.iter().filter(|(_, agent)| agent.disconnected_at.is_none());
         connected.map(|(key, agent)| (*key, agent.clone())).collect()
     }
 
     /// Returns whether the agent has a stream to this server.
     pub(crate) fn is_connected(&self, public_key: &Digest) -> bool {
-        self.lock().get(public_key).is_some_and(|agent| agent.disconnected_at.is_none())
+        self.by_key.lock().get(public_key).is_some_and(|agent| agent.disconnected_at.is_none())
     }
 
     /// Returns the live agents, and the time until the next disconnected one stops counting as live. Drops disconnected
     /// agents that are past their grace period or no longer registered.
     pub(crate) fn live(&self, is_known: impl Fn(&Digest) -> bool) -> (Vec<ConnectedAgent>, Option<Duration>) {
-        let mut agents = self.lock();
+        let mut agents = self.by_key.lock();
         agents.retain(|key, agent| {
             agent.disconnected_at.is_none_or(|at| at.elapsed() < disconnect_grace() && is_known(key))
         });
@@ -188,19 +189,19 @@ impl ConnectedAgents {
     /// Returns whether an agent has reported to this server that it uses the trust bundle at `revision`, or a later
     /// one.
     pub(super) fn has_bundle(&self, public_key: &Digest, revision: Revision) -> bool {
-        self.lock().get(public_key).is_some_and(|agent| agent.has_bundle >= revision)
+        self.by_key.lock().get(public_key).is_some_and(|agent| agent.has_bundle >= revision)
     }
 
     /// Returns the first agent that disputes a root for which `is_trusted` holds, together with that root.
     pub(crate) fn disputed_root(&self, is_trusted: impl Fn(&KeyId) -> bool) -> Option<(Name, KeyId)> {
-        let agents = self.lock();
+        let agents = self.by_key.lock();
         let mut roots = agents.values().flat_map(|agent| agent.disputed_roots.iter().map(move |root| (agent, root)));
         roots.find(|(_, root)| is_trusted(root)).map(|(agent, root)| (agent.node.clone(), *root))
     }
 
     /// Describes the connected agents that cannot update certificate files, or have a failing reload hook.
     pub(crate) fn files_problem(&self) -> Option<String> {
-        let agents = self.lock();
+        let agents = self.by_key.lock();
         let mut failing = agents.values().filter(|agent| agent.has_file_problems && agent.disconnected_at.is_none());
         let first = &failing.next()?.node;
         let others = failing.count();
@@ -226,7 +227,7 @@ impl ConnectedAgents {
         address: SocketAddr,
         process: u64,
     ) -> AgentPresence {
-        let mut agents = self.lock();
+        let mut agents = self.by_key.lock();
         let agent = agents.entry(public_key).or_insert_with(|| ConnectedAgent {
             node: node.clone(),
             address,
@@ -268,7 +269,7 @@ impl ConnectedAgents {
 
     /// Returns the number of open streams.
     pub fn stream_count(&self) -> usize {
-        self.lock().values().map(|agent| agent.streams.len()).sum()
+        self.by_key.lock().values().map(|agent| agent.streams.len()).sum()
     }
 
     /// Returns the total number of topic subscriptions, excluding the trust bundle.
@@ -278,12 +279,12 @@ impl ConnectedAgents {
 
     /// Returns whether two agent processes appear to use this key. A restart can look like that for a few seconds.
     pub fn is_cloned(&self, public_key: &Digest) -> bool {
-        self.lock_clones().get(public_key).is_some_and(CloneRecord::is_suspected)
+        self.clones.lock().get(public_key).is_some_and(CloneRecord::is_suspected)
     }
 
     /// Returns the confirmed cloned agents.
     pub fn cloned_agents(&self) -> Vec<ClonedAgent> {
-        let clones = self.lock_clones();
+        let clones = self.clones.lock();
         let confirmed = clones.iter().filter(|(_, record)| record.is_confirmed());
         confirmed.map(|(key, record)| ClonedAgent { public_key: *key, addresses: record.addresses }).collect()
     }
@@ -294,7 +295,7 @@ impl ConnectedAgents {
         let announced = async {
             loop {
                 let announcement_sent = self.announcement_sent.notified();
-                if !self.lock_announcements().has(public_key) {
+                if !self.announcements.lock().has(public_key) {
                     return;
                 }
                 announcement_sent.await;
@@ -308,7 +309,7 @@ impl ConnectedAgents {
     /// Scans for cloned agents again, and queues another announcement of the known ones.
     fn scan_for_clones(&self) {
         let agents: Vec<(Digest, Vec<StreamOwner>)> =
-            self.lock().iter().map(|(key, agent)| (*key, agent.streams.clone())).collect();
+            self.by_key.lock().iter().map(|(key, agent)| (*key, agent.streams.clone())).collect();
         for (key, streams) in agents {
             let Some((first, rest)) = streams.split_first() else { continue };
             if let Some(other) = rest.iter().find(|stream| stream.differs(first)) {
@@ -316,10 +317,10 @@ impl ConnectedAgents {
             }
         }
 
-        self.lock_clones().retain(|_, record| record.is_suspected());
-        let known: Vec<Digest> = self.lock_clones().keys().copied().collect();
+        self.clones.lock().retain(|_, record| record.is_suspected());
+        let known: Vec<Digest> = self.clones.lock().keys().copied().collect();
         for key in known {
-            if self.lock().contains_key(&key) {
+            if self.by_key.lock().contains_key(&key) {
                 self.queue_announcement(key, false);
             }
         }
@@ -328,7 +329,7 @@ impl ConnectedAgents {
     /// Returns the next batch of announcements for the other servers, or `None` if there is none.
     fn next_announcement(&self) -> Option<AgentsHere> {
         let batch = {
-            let mut announcements = self.lock_announcements();
+            let mut announcements = self.announcements.lock();
             let rest = announcements.next.keys().nth(ANNOUNCED_MAX).copied();
             let rest = rest.map(|first| announcements.next.split_off(&first)).unwrap_or_default();
             announcements.in_flight = std::mem::replace(&mut announcements.next, rest);
@@ -338,8 +339,8 @@ impl ConnectedAgents {
             return None;
         }
 
-        let agents = self.lock();
-        let clones = self.lock_clones();
+        let agents = self.by_key.lock();
+        let clones = self.clones.lock();
         let announce = |(key, is_current): (Digest, bool)| {
             let owner = *agents.get(&key)?.streams.last()?;
             let record = clones.get(&key).filter(|record| record.is_observed_long_enough());
@@ -354,6 +355,7 @@ impl ConnectedAgents {
         for remote in responses.into_iter().flat_map(|response| response.agents).take(ANNOUNCED_MAX) {
             let (Some(key), Ok(other)) = (announced_key(&remote), remote.address.parse()) else { continue };
             let own = self
+                .by_key
                 .lock()
                 .get(&key)
                 .and_then(|agent| agent.streams.iter().find(|stream| stream.process != remote.process).copied());
@@ -362,18 +364,18 @@ impl ConnectedAgents {
             }
         }
 
-        self.lock_announcements().in_flight.clear();
+        self.announcements.lock().in_flight.clear();
         self.announcement_sent.notify_waiters();
     }
 
     fn queue_announcement(&self, public_key: Digest, is_current: bool) {
-        *self.lock_announcements().next.entry(public_key).or_default() |= is_current;
+        *self.announcements.lock().next.entry(public_key).or_default() |= is_current;
         self.announcement_queued.notify_one();
     }
 
     fn record_clone(&self, public_key: Digest, one: IpAddr, other: IpAddr, evidence: CloneEvidence) {
         let now = Instant::now();
-        let mut clones = self.lock_clones();
+        let mut clones = self.clones.lock();
         if clones.len() >= ANNOUNCED_MAX && !clones.contains_key(&public_key) {
             return;
         }
@@ -396,22 +398,9 @@ impl ConnectedAgents {
         if record.is_confirmed() && !record.is_reported {
             record.is_reported = true;
             drop(clones);
-            let node = self.lock().get(&public_key).map(|agent| agent.node.to_string()).unwrap_or_default();
+            let node = self.by_key.lock().get(&public_key).map(|agent| agent.node.to_string()).unwrap_or_default();
             log::error!(%node, from = %one, and = %other, "two processes run with the same agent key; the agent's data directory was copied");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, ConnectedAgent>> {
-        // Poisoning is harmless: each update is atomic, so a panic leaves no partial state.
-        self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_clones(&self) -> MutexGuard<'_, BTreeMap<Digest, CloneRecord>> {
-        self.clones.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_announcements(&self) -> MutexGuard<'_, PendingAnnouncements> {
-        self.announcements.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -421,7 +410,7 @@ impl AgentRegistry for ConnectedAgents {
         for remote in request.agents.into_iter().take(ANNOUNCED_MAX) {
             let (Some(key), Ok(address)) = (announced_key(&remote), remote.address.parse::<IpAddr>()) else { continue };
             let process = StreamOwner { process: remote.process, address: SocketAddr::new(address, 0) };
-            let own = self.lock().get_mut(&key).and_then(|agent| {
+            let own = self.by_key.lock().get_mut(&key).and_then(|agent| {
                 let own = agent.streams.iter().find(|own| own.differs(&process)).copied();
                 // The agent already has the newest bundle from the other server. But while it has a stream here, it
                 // still counts here, because the other server's report may be stale.
@@ -508,7 +497,7 @@ impl AgentPresence {
     /// Records that the agent is using the trust bundle at `revision`. `newest` is this server's latest bundle
     /// revision.
     pub fn record_bundle(&self, revision: Revision, newest: Revision) {
-        if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
+        if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
             agent.has_bundle = agent.has_bundle.max(revision);
             agent.disputed_roots.clear();
         }
@@ -522,13 +511,13 @@ impl AgentPresence {
     /// Records the roots in the agent's latest bundle for which it knows of a revocation that the bundle lacks.
     pub fn record_disputed_roots(&self, roots: &[Bytes]) {
         let roots = roots.iter().take(ROOTS_MAX).filter_map(|id| id.as_ref().try_into().ok().map(KeyId));
-        if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
+        if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
             agent.disputed_roots = roots.collect();
         }
     }
 
     pub fn record_file_problems(&self, has_problems: bool) {
-        if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
+        if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
             agent.has_file_problems = has_problems;
         }
     }
@@ -545,7 +534,7 @@ impl Drop for AgentPresence {
     fn drop(&mut self) {
         self.set_topic_count(0);
 
-        let mut agents = self.agents.lock();
+        let mut agents = self.agents.by_key.lock();
         if let Some(agent) = agents.get_mut(&self.public_key) {
             if let Some(position) = agent.streams.iter().position(|owner| *owner == self.owner) {
                 agent.streams.swap_remove(position);

@@ -2,13 +2,10 @@
 //! half of its lifetime, so an overdue one reveals the problem. The leaves of such an agent's workloads will expire
 //! without being renewed.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{State, issuance::Grant, spiffe::Name, time::Timestamp, x509::validity::Validity};
+use parking_lot::Mutex;
 
 /// Grace period before an overdue agent is reported, so that agents can reconnect after a datacenter outage.
 const OVERDUE_GRACE: Duration = Duration::from_secs(300);
@@ -47,7 +44,7 @@ impl OverdueAgents {
 
     /// Returns the agents that have been overdue for longer than the grace period, sorted by name.
     pub fn past_grace(&self, now: Timestamp) -> Vec<OverdueAgent> {
-        let overdue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let overdue = self.0.lock();
         let past_grace = overdue.iter().filter(|(_, (since, _))| now.since(*since) >= OVERDUE_GRACE);
         past_grace
             .map(|(node, (_, until))| OverdueAgent { node: node.clone(), until: until.filter(|until| *until > now) })
@@ -55,7 +52,7 @@ impl OverdueAgents {
     }
 
     fn record(&self, overdue: impl Iterator<Item = (Name, Option<Timestamp>)>, now: Timestamp) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let since = |node: &Name| known.get(node).map_or(now, |(since, _)| *since);
         *known = overdue.map(|(node, until)| (node.clone(), (since(&node), until))).collect();
     }

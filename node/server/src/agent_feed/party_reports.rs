@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -26,6 +26,7 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_ports::error_chain::format_chain;
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
@@ -34,7 +35,6 @@ use tokio::{
 use crate::{
     context::ServerContext,
     reconciler::{PROPOSE_TIMEOUT, StepError},
-    status::reports::lock,
 };
 
 /// Minimum interval between two batches. A whole fleet reports a change at about the same time.
@@ -69,7 +69,7 @@ pub fn receive(context: &ServerContext, report: PartyReport) {
 
 fn store(context: &ServerContext, report: PartyReport, stream: u64, expires_at: Option<Instant>) {
     let state = &context.replica.state().state;
-    let mut received = lock(&context.parties.received);
+    let mut received = context.parties.received.lock();
 
     // The state would have no room for this program either.
     let is_full = received.len() >= PROGRAMS_MAX + AGENTS_MAX && matches!(report.id, PartyId::Program(_));
@@ -122,7 +122,7 @@ impl AgentReporter {
 
 impl Drop for AgentReporter {
     fn drop(&mut self) {
-        let mut received = lock(&self.context.parties.received);
+        let mut received = self.context.parties.received.lock();
 
         if let Some(latest) = received.get_mut(&self.id).filter(|latest| latest.stream == self.stream) {
             latest.expires_at = Some(Instant::now());
@@ -142,7 +142,7 @@ pub async fn record_parties(context: Arc<ServerContext>) {
 
             while let Err(error) = commit_changes(&context).await {
                 log::debug!(error = %format_chain(&*error), "cannot record the reports of parties; retrying");
-                lock(&context.parties.received).values_mut().for_each(|latest| latest.is_proposed = false);
+                context.parties.received.lock().values_mut().for_each(|latest| latest.is_proposed = false);
                 sleep(RETRY_DELAY).await;
             }
             sleep(BATCH_INTERVAL).await;
@@ -179,7 +179,7 @@ fn take_reports(context: &ServerContext, state: &State) -> Vec<PartyReport> {
     let now = Instant::now();
     let mut reports = Vec::new();
 
-    for latest in lock(&context.parties.received).values_mut() {
+    for latest in context.parties.received.lock().values_mut() {
         let recorded = state.roots().parties().find(&latest.report.id);
 
         let is_due = match latest.expires_at {
@@ -210,7 +210,7 @@ fn take_disconnections(context: &ServerContext, state: &State) -> Vec<PartyDisco
         |server: NodeId| absent.contains(&server) || (is_leader && state.cluster().member(server).is_none());
 
     let now = Instant::now();
-    let mut received = lock(&context.parties.received);
+    let mut received = context.parties.received.lock();
     let lost: BTreeMap<_, _> =
         received.extract_if(.., |_, latest| latest.expires_at.is_some_and(|expires_at| expires_at <= now)).collect();
 

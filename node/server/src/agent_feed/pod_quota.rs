@@ -1,15 +1,10 @@
 //! Limits how much of one server's resource pod agents can hold at a time. A pod cannot exhaust its Kubernetes
 //! namespace's share, a namespace cannot exhaust that of all pods, and the rest stays available to the hosts' agents.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use carrack_authority::cluster::agent::ProvenPod;
-
-use crate::status::reports::lock;
+use parking_lot::Mutex;
 
 #[derive(Clone, Copy)]
 pub struct PodLimits {
@@ -58,7 +53,7 @@ impl PodQuota {
         let PodLimits { resource, per_pod, per_namespace, total } = self.limits;
         let scopes = scopes_of(pod);
 
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         for (scope, limit) in scopes.iter().zip([per_pod, per_namespace, total]) {
             if usage.get(scope).copied().unwrap_or_default() >= limit {
                 return Err(PodQuotaExceeded { resource, scope: scope.clone(), limit });
@@ -78,7 +73,7 @@ fn scopes_of(pod: &ProvenPod) -> [QuotaScope; 3] {
 
 impl Drop for PodPermit {
     fn drop(&mut self) {
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
 
         for scope in scopes_of(&self.pod) {
             if let Some(count) = usage.remove(&scope).filter(|count| *count > 1) {
@@ -126,6 +121,6 @@ mod tests {
         assert!(quota.try_acquire(None).is_ok());
 
         drop(results);
-        assert!(lock(&quota.usage).is_empty());
+        assert!(quota.usage.lock().is_empty());
     }
 }

@@ -7,7 +7,7 @@ mod subscription;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -28,6 +28,7 @@ use carrack_proto::{
     lists::SharedList,
 };
 use carrack_raft::{Replica, StateChange};
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
@@ -147,7 +148,7 @@ impl Topics {
 
     /// Returns the total number of subscriptions across all streams.
     pub fn subscription_count(&self) -> usize {
-        self.lock().subscription_count
+        self.registry.lock().subscription_count
     }
 
     /// Re-evaluates topics as the state changes, until `stopped` becomes true.
@@ -160,7 +161,7 @@ impl Topics {
             let mut staleness_checks = interval(TOKEN_STALENESS_CHECK_INTERVAL);
             staleness_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                let next_due = self.lock().throttled_changes.first().map(|(due_at, _)| *due_at);
+                let next_due = self.registry.lock().throttled_changes.first().map(|(due_at, _)| *due_at);
                 tokio::select! {
                     changed = changes.next() => match changed {
                         Some(StateChange::Keys(keys)) => self.refresh_keys(&keys).await,
@@ -187,22 +188,22 @@ impl Topics {
 
     async fn refresh_keys(&self, keys: &BTreeSet<WatchKey>) {
         let touched = {
-            let registry = self.lock();
+            let registry = self.registry.lock();
             keys.iter().filter_map(|key| registry.by_key.get(key)).flatten().cloned().collect()
         };
         self.refresh_topics(touched).await;
     }
 
     async fn refresh_matching(&self, is_selected: impl Fn(&Topic) -> bool) {
-        let selected = self.lock().feeds.keys().filter(|topic| is_selected(topic)).cloned().collect();
+        let selected = self.registry.lock().feeds.keys().filter(|topic| is_selected(topic)).cloned().collect();
         self.refresh_topics(selected).await;
     }
 
     async fn refresh_topics(&self, topics: BTreeSet<Arc<Topic>>) {
         for topic in topics {
             if topic.is_catalog() {
-                self.lock().schedule_refresh(topic);
-            } else if let Some(feed) = self.lock().feeds.get_mut(&topic) {
+                self.registry.lock().schedule_refresh(topic);
+            } else if let Some(feed) = self.registry.lock().feeds.get_mut(&topic) {
                 self.refresh(&topic, feed);
             }
             // A global change notifies thousands of streams, so yield to other tasks.
@@ -212,7 +213,7 @@ impl Topics {
 
     /// Re-evaluates only one catalog topic, so that a revocation does not wait for all changed ones.
     fn refresh_next_throttled(&self) {
-        let mut registry = self.lock();
+        let mut registry = self.registry.lock();
         let Some((due_at, topic)) = registry.throttled_changes.pop_first() else { return };
 
         // A feed with another time was created after the change.
@@ -295,11 +296,6 @@ impl Topics {
             authorizer: state.authorizer(token),
             namespace: state.access().namespace_of(token),
         }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TopicRegistry> {
-        // Poisoning is harmless: at worst, a panic leaves a topic without subscribers.
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,15 +5,14 @@ use std::{
     io::{self, ErrorKind, Write},
     os::unix::net::UnixDatagram,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use carrack_base::{config::AuditSettings, log};
 use carrack_ports::Workers;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
-
-use crate::status::reports::lock;
 
 /// Maximum number of lines that wait for one reader. Further lines are dropped from the copy.
 const QUEUE_MAX: usize = 4096;
@@ -83,7 +82,7 @@ impl Copies {
     /// Returns the problem to report if the last record could not be copied.
     pub(super) fn problem(&self) -> Option<String> {
         self.0.iter().find_map(|Destination { name, error, .. }| {
-            let error = lock(error).clone()?;
+            let error = error.lock().clone()?;
             Some(format!(
                 "audit records cannot be copied to {name}: {error}. Check the program that reads them; the audit \
                  log's files have the records that the copy lacks"
@@ -98,7 +97,7 @@ fn is_reader_missing(error: &io::Error) -> bool {
 }
 
 fn set_error(name: &str, last: &Mutex<Option<String>>, error: Option<String>) {
-    let mut last = lock(last);
+    let mut last = last.lock();
     if let Some(error) = error.as_deref().filter(|_| last.is_none()) {
         log::warn!(error, "cannot copy audit records to {name}");
     }

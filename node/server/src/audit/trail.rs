@@ -1,6 +1,6 @@
 //! Follows one request through the server, and makes sure that the audit log has its outcome.
 
-use std::{net::IpAddr, sync::Mutex};
+use std::net::IpAddr;
 
 use carrack_authority::{
     Command, Outcome, State,
@@ -12,6 +12,7 @@ use carrack_authority::{
 };
 use carrack_ports::Entropy;
 use carrack_raft::{ProposalResult, ProposeError};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -19,7 +20,7 @@ use super::{
     record::{Record, UNCHANGED},
     writer::Job,
 };
-use crate::{context::ServerContext, service::login::oidc::description::person, status::reports::lock};
+use crate::{context::ServerContext, service::login::oidc::description::person};
 
 /// The audit policy for the requests to a route or gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,24 +97,24 @@ impl RequestTrail {
 
     /// Like [`Self::set_secret`], with the digest of the secret.
     pub fn set_token(&self, digest: Option<Digest>) {
-        let mut details = lock(&self.details);
+        let mut details = self.details.lock();
         details.secret = digest;
         details.actor = Some(Actor::Unknown);
     }
 
     /// Records that the request has an effect without committing a change. It is `unchanged` otherwise.
     pub fn set_effect(&self) {
-        lock(&self.details).has_effect = true;
+        self.details.lock().has_effect = true;
     }
 
     /// Records that the request has failed, although its response has status 200.
     pub fn set_failure(&self, reason: &str) {
-        lock(&self.details).rejection = Some(reason.into());
+        self.details.lock().rejection = Some(reason.into());
     }
 
     /// Records that the request is denied, although its error reports a missing object.
     pub fn set_hidden_denial(&self, reason: String) {
-        lock(&self.details).hidden_denial = Some(reason);
+        self.details.lock().hidden_denial = Some(reason);
     }
 
     /// Records that this request has received a stored secret, under another action and target.
@@ -134,7 +135,7 @@ impl RequestTrail {
     }
 
     pub fn set_actor(&self, actor: Actor) {
-        let mut details = lock(&self.details);
+        let mut details = self.details.lock();
         details.secret = None;
         details.actor = Some(actor);
     }
@@ -142,22 +143,22 @@ impl RequestTrail {
     /// Sets the object that the request names. `name` replaces the last `{variable}` in `pattern`. It is the client's
     /// input, and is redacted if it may be a secret.
     pub fn set_target(&self, pattern: &'static str, name: Option<String>) {
-        lock(&self.details).target = Some((pattern, name));
+        self.details.lock().target = Some((pattern, name));
     }
 
     /// Records that another datacenter has handled the request, and has therefore audited it.
     pub fn set_forwarded(&self) {
-        lock(&self.details).is_covered = true;
+        self.details.lock().is_covered = true;
     }
 
     /// Records that the client will repeat the request. Only the final request gets a record.
     pub fn set_pending(&self) {
-        lock(&self.details).is_covered = true;
+        self.details.lock().is_covered = true;
     }
 
     fn origin(&self, context: &ServerContext) -> Origin {
         let applied = context.replica.state();
-        let mut details = lock(&self.details);
+        let mut details = self.details.lock();
         let state = &applied.state;
         if let Some(token) =
             details.secret.and_then(|secret| state.access().acl().token_by_secret(&secret, Timestamp::EPOCH))
@@ -181,12 +182,12 @@ impl RequestTrail {
     pub async fn admit(&self, context: &ServerContext) -> Result<Origin, ProposeError> {
         let origin = self.origin(context);
         let required =
-            context.audit.as_ref().filter(|audit| audit.blocks_on_failure && !lock(&self.details).is_admitted);
+            context.audit.as_ref().filter(|audit| audit.blocks_on_failure && !self.details.lock().is_admitted);
         let Some(audit) = required else { return Ok(origin) };
 
         let now = context.replica.cluster_time();
         // While the log is known to fail, further records would only displace those of committed changes.
-        let known_error = lock(&audit.health.error).clone();
+        let known_error = audit.health.error.lock().clone();
         let written = match known_error {
             Some(error) => Err(error),
             None => audit.write(vec![Record::for_request(&origin, "requested", now)], now).await,
@@ -199,7 +200,7 @@ impl RequestTrail {
             ))
         })?;
 
-        lock(&self.details).is_admitted = true;
+        self.details.lock().is_admitted = true;
         Ok(origin)
     }
 
@@ -219,7 +220,7 @@ impl RequestTrail {
         let is_attributed = attached.is_some();
         let proposed = context.replica.propose_with_origin(command, attached, deadline).await?;
         if let Outcome::Rejected(rejection) = &proposed.outcome {
-            lock(&self.details).rejection = Some(rejection.to_string());
+            self.details.lock().rejection = Some(rejection.to_string());
             return Ok(proposed);
         }
 
@@ -229,7 +230,7 @@ impl RequestTrail {
             audit.submit(Job::Records(vec![Record { index: Some(proposed.index), ..record }])).await;
         }
 
-        let mut details = lock(&self.details);
+        let mut details = self.details.lock();
         details.is_covered = true;
         details.rejection = None;
         Ok(proposed)
@@ -237,7 +238,7 @@ impl RequestTrail {
 
     /// Returns whether [`Self::succeed`] has anything to record.
     pub fn records_success(&self) -> bool {
-        matches!(self.action, AuditAction::Always(_)) && !lock(&self.details).is_covered
+        matches!(self.action, AuditAction::Always(_)) && !self.details.lock().is_covered
     }
 
     /// Records a request that got a successful response, unless the record of a committed change covers it.
@@ -245,20 +246,20 @@ impl RequestTrail {
         let Some(audit) = context.audit.as_ref().filter(|_| self.records_success()) else { return };
 
         // A check-and-set write that fails responds with `false` and status 200.
-        let rejection = lock(&self.details).rejection.take();
+        let rejection = self.details.lock().rejection.take();
         if let Some(reason) = rejection {
             return self.refuse(context, Refusal::Failed, &reason);
         }
 
         let now = context.replica.cluster_time();
-        let outcome = if lock(&self.details).has_effect { "success" } else { UNCHANGED };
+        let outcome = if self.details.lock().has_effect { "success" } else { UNCHANGED };
         // After a failure the record stays queued, and `status` reports the problem.
         drop(audit.write(vec![Record::for_request(&self.origin(context), outcome, now)], now).await);
     }
 
     /// Records a request that got an error. `reason` must not contain a secret.
     pub fn refuse(&self, context: &ServerContext, refusal: Refusal, reason: &dyn std::fmt::Display) {
-        let hidden = lock(&self.details).hidden_denial.take();
+        let hidden = self.details.lock().hidden_denial.take();
         if let Some(reason) = hidden {
             return self.refuse(context, Refusal::Denied, &reason);
         }
@@ -276,7 +277,7 @@ impl RequestTrail {
         if let Some(audit) = &context.audit {
             let origin = self.origin(context);
             let reason = reason.to_string();
-            lock(&audit.refusals).add(origin, outcome, &reason, context.replica.cluster_time());
+            audit.refusals.lock().add(origin, outcome, &reason, context.replica.cluster_time());
         }
     }
 }

@@ -22,7 +22,6 @@ use super::{
     retention,
     segments::Segments,
 };
-use crate::status::reports::lock;
 
 /// The file with the Raft index up to which the audit log is complete, or has recorded its gaps.
 const CHECKPOINT: &str = "audit-checkpoint";
@@ -156,7 +155,7 @@ impl Writer {
     /// Loads the worker's files at startup, and records a recovery or a gap since the last checkpoint.
     fn open(&mut self, snapshot: u64, state: &State, log_end: u64) {
         self.logs[..LogName::Archive as usize].iter_mut().for_each(|(segments, _)| segments.log_end = log_end);
-        *lock(&self.health.deleted) = self.stored(DELETED);
+        *self.health.deleted.lock() = self.stored(DELETED);
         self.has_archive = state.cluster().supports(AUDIT_ACTORS);
 
         let checkpoint: u64 = self.stored(CHECKPOINT);
@@ -244,7 +243,7 @@ impl Writer {
         }
 
         self.is_failing = result.is_err();
-        *lock(&self.health.error) = result.clone().err();
+        *self.health.error.lock() = result.clone().err();
         result
     }
 
@@ -272,7 +271,7 @@ impl Writer {
     /// Deletes or archives the oldest files of each log that exceeds its budget.
     fn trim(&mut self) -> io::Result<()> {
         let [(changes, _), (logins, _), (denials, _), (archive, _)] = &mut self.logs;
-        let before = *lock(&self.health.deleted);
+        let before = *self.health.deleted.lock();
         let mut deleted = before;
 
         let trimmed = retention::trim(logins, &mut deleted).and_then(|()| retention::trim(denials, &mut deleted));
@@ -285,7 +284,7 @@ impl Writer {
         });
 
         if deleted != before {
-            *lock(&self.health.deleted) = deleted;
+            *self.health.deleted.lock() = deleted;
             self.ports.checkpoint.replace(DELETED, &serde_json::to_vec(&deleted)?)?;
         }
         self.needs_trimming = !fits?;

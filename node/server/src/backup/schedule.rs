@@ -2,10 +2,7 @@
 //!
 //! The schedule is derived from the files in the directory, so a restart neither delays nor adds a backup.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     State, WatchKey,
@@ -17,6 +14,7 @@ use carrack_base::{config::BackupSettings, log};
 use carrack_ports::error_chain::describe;
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
@@ -29,7 +27,6 @@ use super::{
 use crate::{
     context::ServerContext,
     reconciler::{Step, StepError, Task, TaskScope},
-    status::reports::lock,
 };
 
 /// The minimum interval between two extra backups.
@@ -61,12 +58,12 @@ struct Results {
 impl ScheduleStatus {
     /// Returns the time of the newest scheduled backup.
     pub fn last_success(&self) -> Option<Timestamp> {
-        lock(&self.0).last_success
+        self.0.lock().last_success
     }
 
     /// Returns the problem to report if the last backup failed or the next one is overdue.
     pub fn problem(&self, now: Timestamp) -> Option<String> {
-        let results = lock(&self.0);
+        let results = self.0.lock();
         let cause = match (&results.error, results.due_at) {
             (Some(error), _) => format!("failed: {error}. The server retries every minute"),
             (None, Some(due_at)) if now.since(due_at) > OVERDUE_AFTER => {
@@ -123,7 +120,7 @@ impl BackupTask {
         if let Err(error) = &result {
             log::warn!(error, "a scheduled backup failed and will be retried");
         }
-        lock(&self.context.backups.schedule.0).error = result.clone().err();
+        self.context.backups.schedule.0.lock().error = result.clone().err();
 
         Instant::now() + result.unwrap_or(self.settings.interval).min(CHECK_INTERVAL)
     }
@@ -132,7 +129,7 @@ impl BackupTask {
     async fn save_if_due(&self, current: &RecoveryData) -> Result<Duration, StepError> {
         let now = self.now();
         // If the file system hangs, the backup becomes overdue.
-        lock(&self.context.backups.schedule.0).due_at = Some(now);
+        self.context.backups.schedule.0.lock().due_at = Some(now);
 
         let directory = self.directory.clone();
         let mut existing = self.context.backups.on_worker(move || directory.list(now)).await?;
@@ -151,7 +148,7 @@ impl BackupTask {
         let latest = self.extract_recovery_data(state.clone()).await?;
         if next.kind == BackupKind::Regular || saved.as_ref() != Some(&latest) {
             let file = self.save_file(state, next.kind).await?;
-            *lock(&self.known_backup) = Some((file, latest));
+            *self.known_backup.lock() = Some((file, latest));
             existing.push(file);
         }
 
@@ -163,7 +160,7 @@ impl BackupTask {
     fn schedule_next(&self, existing: &[BackupFile], is_outdated: bool, now: Timestamp) -> BackupFile {
         let next = next_backup(existing, is_outdated, self.settings.interval, now);
 
-        let mut results = lock(&self.context.backups.schedule.0);
+        let mut results = self.context.backups.schedule.0.lock();
         results.last_success = existing.last().map(|file| file.taken_at);
         results.due_at = Some(next.taken_at);
         next
@@ -183,7 +180,7 @@ impl BackupTask {
 
     /// Returns the recovery data in a backup, or `None` if the file is unusable.
     async fn read_recovery_data(&self, file: BackupFile) -> Option<RecoveryData> {
-        if let Some((known, data)) = &*lock(&self.known_backup)
+        if let Some((known, data)) = &*self.known_backup.lock()
             && *known == file
         {
             return Some(data.clone());
@@ -199,7 +196,7 @@ impl BackupTask {
 
         match read.await {
             Ok(data) => {
-                *lock(&self.known_backup) = Some((file, data.clone()));
+                *self.known_backup.lock() = Some((file, data.clone()));
                 Some(data)
             }
             Err(error) => {
@@ -244,12 +241,12 @@ impl Task for BackupTask {
             }
 
             let current = self.extract_recovery_data(state.clone()).await?;
-            let planned = lock(&self.next_check).take();
+            let planned = self.next_check.lock().take();
             let check_at = match planned {
                 Some((check_at, data)) if data == current && Instant::now() < check_at => check_at,
                 _ => self.check(&current).await,
             };
-            *lock(&self.next_check) = Some((check_at, current));
+            *self.next_check.lock() = Some((check_at, current));
 
             Ok(Step::Idle(check_at.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)))
         }

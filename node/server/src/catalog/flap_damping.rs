@@ -3,15 +3,14 @@
 //! Every report costs CPU time on all servers, however few commands carry it. An agent sends one report at a time, so
 //! the server stores a change immediately and delays only its response. The next report then has the latest health.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{
     catalog::{InstanceChange, NodeUpdate},
     spiffe::Name,
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::status::reports::lock;
 
 /// An agent is flapping if it reports a change of health this soon after the previous one.
 const FLAP_WINDOW: Duration = Duration::from_secs(30);
@@ -39,7 +38,7 @@ impl FlapDamping {
         }
 
         let now = Instant::now();
-        let mut changes = lock(&self.0);
+        let mut changes = self.0.lock();
         changes.prune(now);
 
         let previous = changes.changed_at.insert(update.node.clone(), now)?;
@@ -123,6 +122,6 @@ mod tests {
         tokio::time::advance(FLAP_WINDOW).await;
 
         assert_eq!(damping.schedule_response(&health_change(0)), None);
-        assert_eq!(lock(&damping.0).changed_at.len(), 1);
+        assert_eq!(damping.0.lock().changed_at.len(), 1);
     }
 }

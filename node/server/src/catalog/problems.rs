@@ -1,17 +1,15 @@
 //! Describes refused and delayed reports for `carrack status`. A refusal lasts until the agent sends an acceptable
 //! report, stops retrying, or disconnects from this server.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{cluster::agent::Agent, id::Digest};
 use carrack_base::log;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::ReportOutcome;
-use crate::{
-    context::ServerContext,
-    status::reports::{lock, shorten},
-};
+use crate::{context::ServerContext, status::reports::shorten};
 
 /// A report that has waited for this long is a problem.
 const DELAY_REPORTED_AFTER: Duration = Duration::from_secs(30);
@@ -33,12 +31,12 @@ pub(super) fn record_outcome(context: &ServerContext, agent: &Agent, outcome: &R
     if let Some((key, refusal)) = outcome.refused.first() {
         record(context, agent, &format!("the instance `{key}` of the agent `{}` was refused: {refusal}", agent.node));
     } else if !outcome.is_incomplete {
-        lock(&context.instance_reports.refusals.0).remove(&agent.public_key);
+        context.instance_reports.refusals.0.lock().remove(&agent.public_key);
     }
 }
 
 fn record(context: &ServerContext, agent: &Agent, description: &str) {
-    let mut refusals = lock(&context.instance_reports.refusals.0);
+    let mut refusals = context.instance_reports.refusals.0.lock();
     if refusals.len() >= REFUSALS_MAX && !refusals.contains_key(&agent.public_key) {
         return;
     }
@@ -70,7 +68,7 @@ fn delay_problem(context: &ServerContext) -> Option<String> {
 }
 
 fn refusal_problem(context: &ServerContext) -> Option<String> {
-    let mut refusals = lock(&context.instance_reports.refusals.0);
+    let mut refusals = context.instance_reports.refusals.0.lock();
     refusals.retain(|agent_key, (_, refused_at)| {
         refused_at.elapsed() < REFUSAL_TTL && context.agents.is_connected(agent_key)
     });

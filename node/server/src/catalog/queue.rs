@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Mutex,
     time::Duration,
 };
 
@@ -11,13 +10,13 @@ use carrack_authority::{
     id::Revision,
     spiffe::Name,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
     time::Instant,
 };
 
 use super::ReportError;
-use crate::status::reports::lock;
 
 /// Maximum size of the updates in one command.
 const COMMAND_BYTES_MAX: usize = 32 << 10;
@@ -54,16 +53,16 @@ impl UpdateQueue {
     }
 
     pub(super) fn count(&self) -> usize {
-        lock(&self.waiting).turns.len()
+        self.waiting.lock().turns.len()
     }
 
     pub(super) fn longest_wait(&self) -> Duration {
-        lock(&self.waiting).turns.front().map(|(_, since)| since.elapsed()).unwrap_or_default()
+        self.waiting.lock().turns.front().map(|(_, since)| since.elapsed()).unwrap_or_default()
     }
 
     /// Queues an update. It replaces the node's waiting update, and takes that update's position.
     pub(super) fn push(&self, update: NodeUpdate) -> Result<oneshot::Receiver<WriteResult>, ReportError> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if !waiting.by_node.contains_key(&update.node) {
             if waiting.turns.len() >= WAITING_MAX {
                 return Err(ReportError::QueueFull);
@@ -78,7 +77,7 @@ impl UpdateQueue {
     }
 
     pub(super) fn cancel(&self, node: &Name) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.by_node.remove(node).is_some() {
             waiting.turns.retain(|(queued, _)| queued != node);
         }
@@ -88,7 +87,7 @@ impl UpdateQueue {
     /// because their agents may have reported newer instances to another server.
     pub(super) async fn next_batch(&self, is_current: impl Fn(&NodeUpdate) -> bool) -> Vec<(NodeUpdate, Reply)> {
         loop {
-            let batch = lock(&self.waiting).take_batch(&is_current);
+            let batch = self.waiting.lock().take_batch(&is_current);
             if !batch.is_empty() {
                 return batch;
             }

@@ -2,14 +2,11 @@
 //! server stop waiting for them. When such a server returns, it gets the trust bundle and an issuer before it serves
 //! requests.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{id::NodeId, plan::waits::Presence};
 use carrack_raft::Replica;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A server that has not responded for this long is no longer waited for. This is longer than a restart takes.
@@ -30,7 +27,7 @@ impl ServerPresence {
     /// Returns whether this server has been the leader for a minute.
     pub fn is_established_leader(&self, replica: &Replica) -> bool {
         let leadership = replica.status().leadership;
-        let mut leader_since = self.leader_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leader_since = self.leader_since.lock();
         if !leadership.is_ready_leader() {
             *leader_since = None;
             return false;

@@ -2,14 +2,12 @@
 //! This is also how a server that was removed while it was down learns of its removal: the others reject its Raft
 //! connections, and one of them reports the removal.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{State, WatchKey, cluster::member::Member};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
@@ -78,7 +76,7 @@ impl Task for LeaderlessTask {
 impl LeaderlessTask {
     /// Returns the time since which this server has had no contact with a leader, or `None` if it has contact.
     fn leaderless_since(&self) -> Option<Instant> {
-        let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.since.lock();
         if self.replica.reachable_leader().is_some() {
             *since = None;
             return None;

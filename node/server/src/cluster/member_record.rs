@@ -1,10 +1,7 @@
 //! Maintains this server's membership record: its addresses, and the server certificate that authenticates it to its
 //! peers.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     Command, State, WatchKey,
@@ -26,13 +23,13 @@ use carrack_base::{
 use carrack_integrations::provider::builtin::server_alt_names;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::transport::{Transport, chain_pem};
 use crate::{
     enroll::bootstrap::served_ca_chain,
     reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
-    status::reports::lock,
 };
 
 /// The key type of server certificates. It is fixed, because carrack controls both ends of the connection.
@@ -85,7 +82,7 @@ impl MemberRecordTask {
             OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(state, false).await,
             OwnRecordStep::UpToDate { .. } if self.has_outdated_names(state)? => {
                 let step = self.request_certificate(state, true).await?;
-                *lock(&self.renamed_at) = Some(state.cluster().feature_level());
+                *self.renamed_at.lock() = Some(state.cluster().feature_level());
                 Ok(step)
             }
             OwnRecordStep::UpToDate { renew_at } => Ok(Step::Idle(renew_at.since(now).min(RECHECK_INTERVAL))),
@@ -112,7 +109,7 @@ impl MemberRecordTask {
             return Ok(false);
         };
         let Some(recorded) = &member.certificate else { return Ok(false) };
-        if *lock(&self.renamed_at) == Some(state.cluster().feature_level()) {
+        if *self.renamed_at.lock() == Some(state.cluster().feature_level()) {
             return Ok(false);
         }
 

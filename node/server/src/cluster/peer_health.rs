@@ -3,13 +3,10 @@
 
 mod latency;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{id::NodeId, time::Timestamp};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
 
 pub use self::latency::LatencyMonitor;
@@ -35,18 +32,18 @@ pub struct PeerHealth {
 impl PeerHealth {
     /// Returns the servers that have been unreachable for longer than a restart takes, and since when.
     pub fn unreachable_servers(&self, now: Timestamp) -> Vec<(NodeId, Timestamp)> {
-        let unreachable = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let unreachable = self.since.lock();
         let lasting = unreachable.iter().filter(|(_, since)| now.since(**since) >= UNREACHABLE_AFTER);
         lasting.map(|(node, since)| (*node, *since)).collect()
     }
 
     /// Returns the servers whose clocks are wrong, each with the milliseconds by which it is ahead.
     pub fn wrong_clocks(&self) -> Vec<(NodeId, i64)> {
-        self.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.wrong_clocks.lock().clone()
     }
 
     fn record_unreachable(&self, unreachable: impl Iterator<Item = NodeId>, now: Timestamp) {
-        let mut known = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.since.lock();
         *known = unreachable.map(|node| (node, known.get(&node).copied().unwrap_or(now))).collect();
     }
 }
@@ -80,7 +77,7 @@ async fn poll_voters(context: &ServerContext) {
             .record_unreachable(voters.into_iter().filter(|voter| !reachable.contains(voter)), probed_at);
 
         let skewed = context.replica.voter_clocks().await.skewed().collect();
-        *context.peer_health.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner) = skewed;
+        *context.peer_health.wrong_clocks.lock() = skewed;
 
         context
             .metrics

@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use arc_swap::ArcSwap;
@@ -18,6 +18,7 @@ use carrack_authority::{
 };
 use carrack_base::{log, tls::peer::PeerRefusal};
 use carrack_raft::ports::{PeerDirectory, PeerRejection};
+use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::status::reports::Reports;
@@ -86,7 +87,7 @@ impl Peers {
     /// Records the result of dialing a server. A server that presents an expired certificate although it was issued a
     /// newer one is running from an old copy of its data directory.
     pub(crate) fn record_dial_result<T>(&self, node: NodeId, result: &io::Result<T>) {
-        let mut outdated = self.outdated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outdated = self.outdated.lock();
         match result.as_ref().map_err(PeerRefusal::find_in) {
             Ok(_) => drop(outdated.remove(&node)),
             Err(Some(PeerRefusal::Expired { node, not_after })) => drop(outdated.insert(*node, *not_after)),
@@ -96,7 +97,7 @@ impl Peers {
 
     /// Returns the expiry of the outdated certificate that a server presents instead of its newer one.
     pub fn outdated(&self, node: NodeId) -> Option<Timestamp> {
-        self.outdated.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
+        self.outdated.lock().get(&node).copied()
     }
 
     /// Updates the membership from the applied state.
@@ -112,7 +113,7 @@ impl Peers {
         }
 
         let recorded = self.recorded(node);
-        let mut learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut learned = self.learned.lock();
         if learned.len() >= LEARNED_PEERS_MAX && !learned.contains_key(&node) {
             return;
         }
@@ -131,14 +132,14 @@ impl Peers {
     /// Returns a server's learned addresses, most recent first, excluding the recorded one.
     pub(crate) fn learned_addresses(&self, node: NodeId) -> Vec<PeerAddresses> {
         let recorded = self.recorded(node);
-        let learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let learned = self.learned.lock();
         let known = learned.get(&node).filter(|known| known.recorded == recorded);
         known.map(|known| known.addresses.clone()).unwrap_or_default()
     }
 
     /// Returns every server that has learned addresses.
     pub(crate) fn learned_peers(&self) -> Vec<NodeId> {
-        self.learned.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.learned.lock().keys().copied().collect()
     }
 
     fn recorded(&self, node: NodeId) -> Option<PeerAddresses> {

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use carrack_authority::{State, cluster::member::Member, id::Digest, key::Der, x509::pem};
@@ -25,6 +25,7 @@ use carrack_base::{
     },
 };
 use carrack_ports::error_chain::format_chain;
+use parking_lot::Mutex;
 
 use super::{peer_dialer::PeerDialer, peers::Peers};
 use crate::{enroll::bootstrap::peer_trust_roots, reconciler::StepError};
@@ -102,7 +103,7 @@ impl Transport {
     /// Presents this certificate in all later TLS handshakes.
     pub fn present(&self, credential: &ServerCredential) -> Result<(), StepError> {
         self.identity.set_credential(credential)?;
-        credential.chain_pem.clone_into(&mut self.presented_chain());
+        credential.chain_pem.clone_into(&mut self.presented_chain.lock());
         Ok(())
     }
 
@@ -130,11 +131,7 @@ impl Transport {
 
     /// Returns whether this server currently presents `chain_pem`.
     pub(crate) fn is_presenting(&self, chain_pem: &str) -> bool {
-        *self.presented_chain() == chain_pem
-    }
-
-    fn presented_chain(&self) -> std::sync::MutexGuard<'_, String> {
-        self.presented_chain.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.presented_chain.lock() == chain_pem
     }
 
     fn trusted_servers(&self, roots: Vec<Der>, state: &State) -> TrustedServers {

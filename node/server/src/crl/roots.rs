@@ -1,10 +1,6 @@
 //! The task on the primary's leader that has the CA provider sign the CRLs of the roots.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
@@ -19,12 +15,12 @@ use carrack_authority::{
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 
 use super::commit;
 use crate::{
     context::ServerContext,
     reconciler::{ItemFailures, Step, StepError, Task, TaskScope},
-    status::reports::lock,
 };
 
 /// Interval between checks whether a signed CRL is old enough to be published.
@@ -70,7 +66,7 @@ impl Task for RootCrlTask {
                 failures.check(format!("root {}", root.material.id), self.update(state, root).await);
             }
 
-            let delay = if lock(&self.unpublished).is_empty() { RECHECK_INTERVAL } else { POLL_INTERVAL };
+            let delay = if self.unpublished.lock().is_empty() { RECHECK_INTERVAL } else { POLL_INTERVAL };
             failures.into_result(Step::Idle(delay))
         }
         .boxed()
@@ -86,7 +82,7 @@ impl RootCrlTask {
     fn discard_outdated(&self, state: &State) {
         let wall_time = state.cluster().clock().to_wall_time(self.context.now());
 
-        lock(&self.unpublished).retain(|_, record| {
+        self.unpublished.lock().retain(|_, record| {
             state.revocation().accepts_crl(state.cluster(), state.roots(), &record.crl)
                 && !is_postdated(&record.crl, wall_time)
         });
@@ -104,7 +100,7 @@ impl RootCrlTask {
     /// Returns the root's next CRL. A later revocation does not replace an unpublished CRL, which would restart its
     /// wait.
     async fn next_signed(&self, state: &State, root: &Root) -> Result<Option<Arc<CrlRecord>>, StepError> {
-        if let Some(record) = lock(&self.unpublished).get(&root.material.id) {
+        if let Some(record) = self.unpublished.lock().get(&root.material.id) {
             return Ok(Some(record.clone()));
         }
 
@@ -121,7 +117,7 @@ impl RootCrlTask {
             return Err("the CA provider has signed a CRL that is not valid yet; check the provider's clock".into());
         }
 
-        lock(&self.unpublished).insert(root.material.id, record.clone());
+        self.unpublished.lock().insert(root.material.id, record.clone());
         Ok(Some(record))
     }
 }

@@ -4,7 +4,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
-    sync::Mutex,
     time::Duration,
 };
 
@@ -25,11 +24,11 @@ use carrack_base::{
 use carrack_ports::error_chain::describe;
 use carrack_proto::server::{self as wire, JoinRequest, JoinResponse, formation_client::FormationClient};
 use futures::future::{join_all, ready};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::{Code, Status, transport::Channel};
 
 use super::join_secret::JoinSecret;
-use crate::status::reports::lock;
 
 /// Timeout of a DNS lookup, and of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -129,7 +128,7 @@ impl PeerClient<'_> {
         let (stream, binding) = dialed.map_err(PeerClientError::Dial)?;
 
         let stream = Mutex::new(Some(stream));
-        let dial = move || ready(lock(&stream).take().ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
+        let dial = move || ready(stream.lock().take().ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
         let channel = connect(|endpoint| endpoint, dial).await.map_err(PeerClientError::Connect)?;
         Ok((FormationClient::new(channel), binding))
     }

@@ -23,7 +23,6 @@ use super::formation_client::resolve;
 use crate::{
     context::ServerContext,
     reconciler::{Step, StepError, Task, TaskScope},
-    status::reports::lock,
 };
 
 /// Interval between lookups of the formation addresses, whose DNS records can change.
@@ -140,7 +139,7 @@ impl Task for UnlistedMembersTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let unlisted = self.find(&observed.state).await.unwrap_or_default();
-            *lock(&self.context.reports().unlisted_members) = unlisted;
+            *self.context.reports().unlisted_members.lock() = unlisted;
             Ok(Step::Idle(LOOKUP_INTERVAL))
         }
         .boxed()

@@ -6,7 +6,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -25,12 +25,10 @@ use carrack_ports::error_chain::describe;
 use carrack_proto::server::SecretProof;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::{
-    reconciler::{Step, StepError, Task, TaskScope, propose},
-    status::reports::lock,
-};
+use crate::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// Minimum length of the secret. Anyone who receives a proof can test guesses offline, so a password is not enough.
 const SECRET_BYTES_MIN: usize = 32;
@@ -173,14 +171,14 @@ impl Task for JoinSecretTask {
     }
 
     fn persistent_errors(&self) -> Option<String> {
-        lock(&self.problem).clone()
+        self.problem.lock().clone()
     }
 
     /// A problem is not returned as an error, because the backoff would delay the activation of a corrected file.
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let problem = self.reconcile(&observed.state).await.err().map(|error| describe(&*error));
-            let former = std::mem::replace(&mut *lock(&self.problem), problem.clone());
+            let former = std::mem::replace(&mut *self.problem.lock(), problem.clone());
             if problem.is_some() && problem != former {
                 log::warn!(problem, "this server cannot admit servers with its join secret");
             }

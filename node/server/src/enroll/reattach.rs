@@ -1,9 +1,6 @@
 //! Runs a reattachment with the federation token on the command line.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     WatchKey, federation::DatacenterInfo, id::FeatureLevel, plan::renew::RECHECK_INTERVAL, time::Timestamp,
@@ -15,12 +12,10 @@ use carrack_federation::{
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 
 use super::join_primary::{JoinPrimaryError, PrimaryContact};
-use crate::{
-    reconciler::{Step, StepError, Task, TaskScope},
-    status::reports::lock,
-};
+use crate::reconciler::{Step, StepError, Task, TaskScope};
 
 /// The delay before an unreachable primary is contacted again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -78,7 +73,7 @@ impl Task for ReattachTask {
 
     fn step(&self, _observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let phase = *lock(&self.phase);
+            let phase = *self.phase.lock();
             if phase == Phase::Finished {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
@@ -94,7 +89,7 @@ impl Task for ReattachTask {
 
             let reattachment = Reattachment { log: &*self.log, port: &self.contact, started_at: self.started_at };
             let next = reattachment.advance(phase, &state).await?;
-            *lock(&self.phase) = next;
+            *self.phase.lock() = next;
             Ok(if next == phase { Step::Idle(RETRY_INTERVAL) } else { Step::Acted })
         }
         .boxed()

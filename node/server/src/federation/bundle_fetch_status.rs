@@ -1,12 +1,9 @@
 //! The result of this server's last fetch of each federated bundle, and the time of the next one.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{State, issuance::trust::FederatedBundle, spiffe::TrustDomain};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The result of the last fetch of each federated bundle. It is kept in memory only.
@@ -34,27 +31,23 @@ impl LastFetch {
 impl BundleFetchStatus {
     /// Returns the error of the last fetch of this bundle, if that fetch failed.
     pub fn last_error(&self, bundle: &FederatedBundle) -> Option<String> {
-        self.lock().get(&bundle.trust_domain).filter(|last| last.applies_to(bundle))?.error.clone()
+        self.0.lock().get(&bundle.trust_domain).filter(|last| last.applies_to(bundle))?.error.clone()
     }
 
     /// Returns the time until the next fetch of this bundle. Zero means that the fetch is due.
     pub(crate) fn due_in(&self, bundle: &FederatedBundle, is_leader: bool) -> Duration {
-        let fetches = self.lock();
+        let fetches = self.0.lock();
         let last =
             fetches.get(&bundle.trust_domain).filter(|last| last.applies_to(bundle) && (last.was_leader || !is_leader));
         last.map_or(Duration::ZERO, |last| last.next.saturating_duration_since(Instant::now()))
     }
 
     pub(crate) fn record(&self, fetch: LastFetch) {
-        self.lock().insert(fetch.bundle.trust_domain.clone(), fetch);
+        self.0.lock().insert(fetch.bundle.trust_domain.clone(), fetch);
     }
 
     pub(crate) fn forget_deleted(&self, state: &State) {
-        self.lock().retain(|trust_domain, _| state.federation().federated_bundle(trust_domain).is_some());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<TrustDomain, LastFetch>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().retain(|trust_domain, _| state.federation().federated_bundle(trust_domain).is_some());
     }
 }
 

@@ -7,7 +7,7 @@ pub(crate) mod nat;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -50,6 +50,7 @@ use futures::{
     future::{BoxFuture, FutureExt, join_all, select_all},
     stream::FuturesUnordered,
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{
     Code, Status,
@@ -268,7 +269,7 @@ impl WanChannels {
         }
 
         let name = &datacenter.name;
-        let dial_lock = self.lock().entry(name.clone()).or_default().dial_lock.clone();
+        let dial_lock = self.connections.lock().entry(name.clone()).or_default().dial_lock.clone();
         let _dial_guard = dial_lock.lock().await;
         if let Some(cached) = self.cached(datacenter) {
             return cached;
@@ -312,7 +313,7 @@ impl WanChannels {
         match timeout(CONNECT_TIMEOUT, self.race(&datacenter.name, addresses, failed_dials)).await {
             Ok(Some(open)) => {
                 self.failures.record_connection(&datacenter.name);
-                let mut connections = self.lock();
+                let mut connections = self.connections.lock();
                 let connection = connections.entry(datacenter.name.clone()).or_default();
                 connection.open = Some(open.clone());
                 connection.failed = None;
@@ -333,7 +334,7 @@ impl WanChannels {
 
     /// Returns the cached connection, or the cached error if the datacenter was just found unreachable.
     fn cached(&self, datacenter: &Datacenter) -> Option<Result<(String, Channel), WanError>> {
-        let connections = self.lock();
+        let connections = self.connections.lock();
         let connection = connections.get(&datacenter.name)?;
 
         // A connection to a discovered address stays in use until the datacenter's recorded addresses change.
@@ -372,7 +373,7 @@ impl WanChannels {
 
     /// Splits the datacenter's addresses into those to try first and the one that failed most recently.
     fn dial_order(&self, datacenter: &Datacenter) -> (Vec<String>, Vec<String>) {
-        let failed = self.lock().get(&datacenter.name).and_then(|connection| connection.failed.clone());
+        let failed = self.connections.lock().get(&datacenter.name).and_then(|connection| connection.failed.clone());
         datacenter.wan_addresses.iter().cloned().partition(|address| Some(address) != failed.as_ref())
     }
 
@@ -436,16 +437,12 @@ impl WanChannels {
 
     /// Drops the connection to `datacenter` if it goes to `address`, so that the next request prefers another server.
     fn fail_over(&self, datacenter: &Name, address: &str) {
-        let mut connections = self.lock();
+        let mut connections = self.connections.lock();
         let connection = connections.entry(datacenter.clone()).or_default();
         if connection.open.as_ref().is_some_and(|(open, _)| address == open) {
             let failed = connection.open.take().map(|(open, _)| open);
             connection.failed = failed;
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Name, DatacenterConnection>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

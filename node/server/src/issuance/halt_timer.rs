@@ -1,8 +1,7 @@
 //! Tracks how long this server has observed issuing to be halted. The replicated state has only a flag, without a time.
 
-use std::sync::{Mutex, PoisonError};
-
 use carrack_authority::time::Timestamp;
+use parking_lot::Mutex;
 
 /// The cluster time at which this server first observed that certificate issuance is halted.
 #[derive(Debug, Default)]
@@ -12,7 +11,7 @@ impl HaltTimer {
     /// Records whether issuing is halted `now`. Returns the time at which the current halt was first observed, or
     /// `None` if issuing is not halted. The halt may have started earlier.
     pub fn observe(&self, is_halted: bool, now: Timestamp) -> Option<Timestamp> {
-        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.0.lock();
         *since = is_halted.then(|| since.unwrap_or(now));
         *since
     }

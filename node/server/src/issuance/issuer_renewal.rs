@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -29,6 +29,7 @@ use carrack_authority::{
 use carrack_base::{keys::server_keys::ServerKeys, log};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::service::{ActiveIssuer, IssuanceService};
@@ -46,11 +47,11 @@ struct RequestedIssuers(Mutex<BTreeMap<KeyId, Option<Timestamp>>>);
 
 impl RequestedIssuers {
     fn track(&self, issuer: KeyId) {
-        self.lock().insert(issuer, None);
+        self.0.lock().insert(issuer, None);
     }
 
     fn has(&self, issuer: &KeyId) -> bool {
-        self.lock().contains_key(issuer)
+        self.0.lock().contains_key(issuer)
     }
 
     /// Returns, for each root, the time until which renewal is deferred because a usable issuer was already due on
@@ -61,7 +62,7 @@ impl RequestedIssuers {
         now: Timestamp,
         is_usable: impl Fn(&Issuer) -> bool,
     ) -> BTreeMap<KeyId, Timestamp> {
-        let mut requested = self.lock();
+        let mut requested = self.0.lock();
         let is_pending = |id: &KeyId| state.issuance().issuer_requests().any(|request| request.key == *id);
         requested.retain(|id, _| state.issuance().issuer(id).is_some() || is_pending(id));
 
@@ -72,11 +73,6 @@ impl RequestedIssuers {
             (issuer_renewal_time(issuer) <= arrived_at && now < until).then_some((issuer.root, until))
         });
         deferred.collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyId, Option<Timestamp>>> {
-        // Poisoning is harmless: each update is atomic, so a panic cannot leave the map inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -94,7 +90,7 @@ impl NotYetValidBackoff {
         not_yet_valid: impl Iterator<Item = &'a Issuer>,
         now: Timestamp,
     ) -> BTreeMap<KeyId, Timestamp> {
-        let mut backoffs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut backoffs = self.0.lock();
         let former = std::mem::take(&mut *backoffs);
         let mut deferred = BTreeMap::new();
 
@@ -140,7 +136,7 @@ impl PendingRequestTimer {
     /// Returns the key of the pending request if that request has timed out. In a secondary, the primary must have been
     /// reachable for long enough.
     fn timed_out_key(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         let request = state.issuance().issuer_requests().find(|request| request.node == node);
         let Some(request) = request.filter(|_| !state.cluster().is_halted()) else {
             *current = None;

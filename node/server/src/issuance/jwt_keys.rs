@@ -1,11 +1,7 @@
 //! This server's signing keys for JWT-SVIDs. A private key never leaves the server. A request publishes a key only if
 //! the background task has not done so yet.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
@@ -20,6 +16,7 @@ use carrack_authority::{
 use carrack_base::{keys::server_keys::ServerKeys, log};
 use carrack_federation::PrimaryPort;
 use carrack_raft::Replica;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::reconciler::StepError;
@@ -127,7 +124,7 @@ impl JwtKeys {
 
     /// Returns the signer for `id`, if this server has the private key.
     fn load_signer(&self, id: &KeyId) -> Option<Arc<dyn Signer>> {
-        let mut signers = self.signers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut signers = self.signers.lock();
         if let Some(signer) = signers.get(id) {
             return Some(signer.clone());
         }
@@ -209,7 +206,7 @@ impl JwtKeys {
     fn delete_unpublished(&self, state: &State) -> Result<(), StepError> {
         for id in self.keys.jwt_keys()?.into_iter().filter(|id| state.issuance().jwt_key(id).is_none()) {
             self.keys.delete_jwt_key(id)?;
-            self.signers.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+            self.signers.lock().remove(&id);
         }
         Ok(())
     }

@@ -1,10 +1,7 @@
 //! Mesh certificates that this server presents itself, on listeners whose clients verify a mesh identity instead of the
 //! server CA.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     State, WatchKey,
@@ -23,6 +20,7 @@ use carrack_authority::{
 use carrack_base::{keys::server_keys::ServerCredential, log, tls::identity::ServerIdentity};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 
 use super::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject};
 use crate::{
@@ -65,7 +63,7 @@ impl ListenerLeaf {
 
     /// Returns the root of the current leaf.
     pub(super) fn root(&self, state: &State) -> Option<KeyId> {
-        let schedule = (*self.schedule.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let schedule = (*self.schedule.lock())?;
         Some(state.issuance().issuer(&schedule.issuer)?.root)
     }
 
@@ -110,7 +108,7 @@ impl ListenerLeafTask {
         }
 
         let now = self.context.replica.cluster_time();
-        let schedule = *self.leaf.schedule.lock().unwrap_or_else(PoisonError::into_inner);
+        let schedule = *self.leaf.schedule.lock();
         let schedule = schedule.filter(|leaf| !state.cluster().clock().is_postdated(leaf.not_before, now));
 
         match schedule.filter(|schedule| schedule.renews_at > now && is_issuer_trusted(state, &schedule.issuer)) {
@@ -142,7 +140,7 @@ impl ListenerLeafTask {
         let issuance = &issued.issuance;
         let renews_at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
         let schedule = LeafRenewalSchedule { issuer: issuance.issuer, not_before: issuance.not_before, renews_at };
-        *self.leaf.schedule.lock().unwrap_or_else(PoisonError::into_inner) = Some(schedule);
+        *self.leaf.schedule.lock() = Some(schedule);
         log::info!(name = %identity, until = %issuance.not_after, "installed a new mesh certificate on a listener");
         Ok(Step::Acted)
     }

@@ -1,11 +1,9 @@
 //! Enforces `CSRMaxPerSecond`. Each server admits its share of the datacenter's rate, and applies the limit before it
 //! parses a CSR.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The burst allowance, as a duration at the configured rate. It admits a short spike of requests, but not sustained
@@ -27,7 +25,7 @@ impl CsrRateLimiter {
         }
 
         let interval = Duration::from_secs(1) * servers / per_second;
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         let arrival = next.unwrap_or(now).max(now);
         let burst = BURST.max(interval);
         if arrival + interval > now + burst {

@@ -4,10 +4,7 @@
 //! plaintext key file is ever used. A plaintext file next to it must be an exact copy, left by an interrupted
 //! migration.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use carrack_authority::levels::KEY_ENCRYPTION;
@@ -21,9 +18,8 @@ use carrack_proto::stored::{
     self, Kind, Schema,
     keys::{EncryptedKeys, WrappedDataKey},
 };
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
-
-use crate::status::reports::lock;
 
 pub(super) const DATA_KEY_BYTES: usize = 32;
 /// An upper bound on the encoded size of one slot, without its contents.
@@ -135,16 +131,16 @@ pub(super) struct EncryptedKeyStore {
 
 impl EncryptedKeyStore {
     pub(super) fn is_deferred(&self) -> bool {
-        *lock(&self.phase) == Phase::Deferred
+        *self.phase.lock() == Phase::Deferred
     }
 
     pub(super) fn is_encrypted(&self) -> bool {
-        *lock(&self.phase) == Phase::Encrypted
+        *self.phase.lock() == Phase::Encrypted
     }
 
     /// Encrypts the plaintext key files, and records that in the identity file. Idempotent.
     pub(super) fn encrypt(&self) -> Result<(), KeyStoreError> {
-        let mut phase = lock(&self.phase);
+        let mut phase = self.phase.lock();
         if *phase == Phase::Encrypted {
             // A new server writes its identity file after its first keys.
             return Ok(self.data.set_keys_encrypted(true)?);
@@ -156,7 +152,7 @@ impl EncryptedKeyStore {
 
     /// Checks the files in the same way as a restart.
     pub(super) fn verify(&self) -> Result<(), KeyStoreError> {
-        let phase = lock(&self.phase);
+        let phase = self.phase.lock();
         has_plaintext_copies(&*self.files, &self.load(*phase)?).map(drop)
     }
 
@@ -198,7 +194,7 @@ impl EncryptedKeyStore {
         in_files: impl FnOnce(&dyn KeyStore) -> Result<(), KeyStoreError>,
         in_slots: impl FnOnce(&mut Slots) -> Result<(), KeyStoreError>,
     ) -> Result<(), KeyStoreError> {
-        let mut phase = lock(&self.phase);
+        let mut phase = self.phase.lock();
         match *phase {
             Phase::Deferred => return in_files(&*self.files),
             Phase::Migrating => self.migrate(&mut phase)?,
@@ -213,7 +209,7 @@ impl EncryptedKeyStore {
 
 impl KeyStore for EncryptedKeyStore {
     fn read(&self, slot: KeySlot) -> Result<Option<Zeroizing<Vec<u8>>>, KeyStoreError> {
-        let phase = lock(&self.phase);
+        let phase = self.phase.lock();
         Ok(self.load(*phase)?.remove(&slot))
     }
 
@@ -243,7 +239,7 @@ impl KeyStore for EncryptedKeyStore {
     }
 
     fn list(&self) -> Result<Vec<KeySlot>, KeyStoreError> {
-        let phase = lock(&self.phase);
+        let phase = self.phase.lock();
         Ok(self.load(*phase)?.into_keys().collect())
     }
 }

@@ -1,11 +1,7 @@
 //! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses until an operator
 //! dismisses them. It also checks that no secondary was promoted at the same time.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use carrack_authority::{
     WatchKey,
@@ -34,12 +30,12 @@ use carrack_proto::server::{
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt, ready};
+use parking_lot::Mutex;
 use tonic::{Code, Status, transport::Channel};
 
 use crate::{
     context::ServerContext,
     reconciler::{Step, StepError, Task, TaskScope},
-    status::reports::lock,
 };
 
 /// The leader task that fences lost servers.
@@ -72,7 +68,7 @@ impl Task for FenceTask {
         async move {
             let round = fence_lost_servers(&*self.context, &observed.state).await;
             for address in round.fenced {
-                if lock(&self.fenced).insert(address.clone()) {
+                if self.fenced.lock().insert(address.clone()) {
                     log::warn!(address, "a lost server has returned, and is now fenced; stop it permanently");
                 }
             }
@@ -101,7 +97,7 @@ impl Task for SecondPrimaryTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             if observed.state.recovery().awaited_handbacks().next().is_none() {
-                lock(&self.0.reports().other_primaries).clear();
+                self.0.reports().other_primaries.lock().clear();
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
 
@@ -111,7 +107,7 @@ impl Task for SecondPrimaryTask {
                 self.0.reports().refused_claims.record_received(state, &name, ClaimRefusal::Forbidden);
             }
 
-            *lock(&self.0.reports().other_primaries) = promoted;
+            *self.0.reports().other_primaries.lock() = promoted;
             Ok(Step::Idle(DIAL_INTERVAL))
         }
         .boxed()

@@ -21,10 +21,7 @@ use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 
-use crate::{
-    reconciler::{Step, StepError, Task, TaskScope, propose},
-    status::reports::lock,
-};
+use crate::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// Interval between provider health checks. It is short enough to renew a token with a TTL of one minute.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -59,7 +56,7 @@ impl Task for ProviderHealthTask {
             let standby = standby_providers(state);
 
             if active.is_none() {
-                lock(&self.providers.credentials).clear();
+                self.providers.credentials.lock().clear();
             }
             if active.is_none() && standby.is_empty() {
                 return Ok(Step::Idle(IDLE_INTERVAL));
@@ -72,7 +69,7 @@ impl Task for ProviderHealthTask {
             .await;
             let health = health?;
             let Some(active) = active else { return Ok(Step::Idle(CHECK_INTERVAL)) };
-            *lock(&self.providers.credentials) = health.credentials;
+            *self.providers.credentials.lock() = health.credentials;
 
             let step = match health.newer_root.filter(|root| should_rotate_to(state, active, root)) {
                 None => Ok(Step::Idle(CHECK_INTERVAL)),

@@ -6,7 +6,7 @@ pub mod webhook;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use futures::{
     future::{BoxFuture, FutureExt, join_all},
     stream,
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope};
@@ -63,7 +64,7 @@ impl PublishServerCaTask {
     }
 
     fn is_due(&self, target: &(Name, String), roots: &str) -> bool {
-        let published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        let published = self.published.lock();
         published
             .get(target)
             .is_none_or(|published| published.roots != roots || published.published_at.elapsed() >= REPUBLISH_INTERVAL)
@@ -95,7 +96,7 @@ impl PublishServerCaTask {
         }
 
         let published = PublishedRoots { roots: roots.into(), published_at: Instant::now() };
-        self.published.lock().unwrap_or_else(PoisonError::into_inner).insert(target, published);
+        self.published.lock().insert(target, published);
         None
     }
 }
@@ -118,10 +119,7 @@ impl Task for PublishServerCaTask {
             let state = &observed.state;
             let roots = pem::encode_certificates(&state.roots().server_trust_anchors());
 
-            self.published
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .retain(|_, published| published.published_at.elapsed() < REPUBLISH_INTERVAL);
+            self.published.lock().retain(|_, published| published.published_at.elapsed() < REPUBLISH_INTERVAL);
 
             let methods = state.access().logins().methods().filter(|method| method.kind == KUBERNETES);
             let requests: Vec<_> = methods.map(|method| self.publish_all(method, &roots)).collect();

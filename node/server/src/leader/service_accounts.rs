@@ -8,7 +8,7 @@ mod pod_agents;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -26,6 +26,7 @@ use carrack_integrations::auth::kubernetes::{
 use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt, join_all};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::pod_agents::PodSchedule;
@@ -138,7 +139,7 @@ impl ServiceAccountsTask {
 
     /// Returns the next batch of accounts to check, or the time to wait until the next round.
     fn next_batch(&self, state: &State) -> Result<Vec<AccountLogins>, Duration> {
-        let mut round = self.round();
+        let mut round = self.round.lock();
         if round.remaining.is_empty() {
             let delay = round.started_at.map(|started_at| ROUND_INTERVAL.saturating_sub(started_at.elapsed()));
             if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
@@ -154,19 +155,15 @@ impl ServiceAccountsTask {
         Ok(round.remaining.drain(..count).collect())
     }
 
-    fn round(&self) -> MutexGuard<'_, Round> {
-        self.round.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn check_and_record(&self, state: &State, logins: AccountLogins) {
         let result = self.check(state, &logins).await;
 
         let key = (logins.method, logins.source);
         match result {
-            Ok(()) => drop(self.round().errors.remove(&key)),
+            Ok(()) => drop(self.round.lock().errors.remove(&key)),
             Err(error) => {
                 let error = format_chain(&*error);
-                if self.round().errors.insert(key.clone(), error.clone()).as_ref() != Some(&error) {
+                if self.round.lock().errors.insert(key.clone(), error.clone()).as_ref() != Some(&error) {
                     log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check whether a Kubernetes service account or pod still exists");
                 }
             }
@@ -178,7 +175,7 @@ impl ServiceAccountsTask {
         let settings = Settings::from_stored(&method.config)?;
 
         let orphans = self.orphaned_credentials(logins, &settings).await;
-        self.round().record_response(
+        self.round.lock().record_response(
             &logins.method,
             !matches!(orphans, Err(KubernetesError::Unavailable(_) | KubernetesError::Busy)),
         );
@@ -277,7 +274,7 @@ impl Task for ServiceAccountsTask {
 
     fn persistent_errors(&self) -> Option<String> {
         let mut failures = ItemFailures::default();
-        for ((method, source), error) in &self.round().errors {
+        for ((method, source), error) in &self.round.lock().errors {
             failures.add(format_args!("{source}"), format_args!("auth method `{method}`: {error}"));
         }
 

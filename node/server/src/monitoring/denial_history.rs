@@ -1,10 +1,9 @@
 //! Counts the denials of the last hour per minute, in memory.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
 use carrack_authority::time::Timestamp;
-
-use crate::status::reports::lock;
+use parking_lot::Mutex;
 
 pub const MINUTES: usize = 60;
 
@@ -20,7 +19,7 @@ pub struct DenialHistory(Mutex<BTreeMap<Timestamp, u64>>);
 
 impl DenialHistory {
     pub fn add(&self, count: u64, now: Timestamp) {
-        let mut minutes = lock(&self.0);
+        let mut minutes = self.0.lock();
         let minute = Timestamp::from_seconds(now.seconds() / 60 * 60);
         if !minutes.contains_key(&minute) {
             minutes.retain(|start, _| minutes_ago(*start, now).is_some());
@@ -32,7 +31,7 @@ impl DenialHistory {
 
     /// Returns one count per minute, oldest first. The last minute is still in progress.
     pub fn last_hour(&self, now: Timestamp) -> Vec<u64> {
-        per_minute(lock(&self.0).iter().map(|(start, count)| (*start, *count)), now)
+        per_minute(self.0.lock().iter().map(|(start, count)| (*start, *count)), now)
     }
 }
 
@@ -58,7 +57,7 @@ mod tests {
 
         (0..200).flat_map(|minute| [minute; 2]).for_each(|minute| history.add(minute, at(minute)));
 
-        assert_eq!(lock(&history.0).len(), MINUTES);
+        assert_eq!(history.0.lock().len(), MINUTES);
         let counts = history.last_hour(at(200));
         assert_eq!([counts[0], counts[58], counts[59]], [282, 398, 0]);
     }

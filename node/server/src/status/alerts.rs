@@ -25,7 +25,7 @@ use carrack_authority::{
     x509::supplied::is_generated,
 };
 
-use super::{meshes, reports::lock, waits::descriptions::describe};
+use super::{meshes, waits::descriptions::describe};
 use crate::{context::ServerContext, leader::rotate::ROTATE};
 
 /// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
@@ -239,7 +239,7 @@ pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (Rotat
         context.peer_health.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
     let plan = rotate(state, now, &Presence { absent_servers: absent, ..context.wait_presence() });
 
-    let mut held_at = lock(&context.reports().rotation_held_at);
+    let mut held_at = context.reports().rotation_held_at.lock();
     if is_waiting_intentionally(&plan.waits) {
         *held_at = now;
     }

@@ -1,10 +1,9 @@
 //! Reports certificates in use that were issued while the clocks were ahead, and that verifiers therefore reject.
 
-use std::{collections::BTreeSet, sync::Mutex, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{State, time::Timestamp};
-
-use super::reports::lock;
+use parking_lot::Mutex;
 
 /// Maximum number of identities to name.
 const NAMED_MAX: usize = 10;
@@ -20,7 +19,7 @@ impl PostdatedLeaves {
     pub(crate) fn problem(&self, state: &State, now: Timestamp) -> Option<String> {
         let clock = state.cluster().clock();
         let correction = clock.ahead.saturating_add(clock.set_back_by);
-        if correction == *lock(&self.checked_correction) {
+        if correction == *self.checked_correction.lock() {
             return None;
         }
 
@@ -28,7 +27,7 @@ impl PostdatedLeaves {
         let postdated = log.after(0).filter(|record| clock.is_postdated(record.issuance.not_before, now));
         let leaves: Vec<_> = postdated.filter(|record| log.is_in_use(record)).map(|record| &record.issuance).collect();
         let Some(last_start) = leaves.iter().map(|leaf| leaf.not_before).max() else {
-            *lock(&self.checked_correction) = correction;
+            *self.checked_correction.lock() = correction;
             return None;
         };
 

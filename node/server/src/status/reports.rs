@@ -13,7 +13,7 @@ pub mod workers;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -29,6 +29,7 @@ use carrack_authority::{
 };
 use carrack_base::config::key_encryption::OFF;
 use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, ServerSettings};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
@@ -73,10 +74,6 @@ pub struct Reports {
     not_issuing_since: Mutex<Option<Instant>>,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Reports {
     /// Records this server's settings. Only the first call has an effect.
     pub fn set_own_settings(&self, settings: SettingValues) {
@@ -86,13 +83,13 @@ impl Reports {
     /// Stores the report of another server of this datacenter, and the channel on which it arrived.
     pub fn receive_from_peer(&self, node: NodeId, channel: Channel, report: ReportResponse) {
         let report = bounded_response(report);
-        lock(&self.peers).insert(node, (channel, report));
+        self.peers.lock().insert(node, (channel, report));
     }
 
     /// Stores the report that `datacenter` sent to this server.
     pub fn receive(&self, state: &State, datacenter: &Name, report: DatacenterReport, now: Timestamp) {
         let report = DatacenterReport { datacenter: datacenter.to_string(), received_at_ms: now.0, ..bounded(report) };
-        let mut datacenters = lock(&self.datacenters);
+        let mut datacenters = self.datacenters.lock();
         datacenters.insert(datacenter.clone(), report);
         datacenters.retain(|name, _| state.federation().datacenter(name).is_some());
     }
@@ -100,8 +97,8 @@ impl Reports {
     /// Returns the newest report from `datacenter` that any server of this datacenter has received, regardless of its
     /// age.
     pub fn latest(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
-        let own = lock(&self.datacenters).get(&datacenter.name).cloned();
-        let peers = lock(&self.peers);
+        let own = self.datacenters.lock().get(&datacenter.name).cloned();
+        let peers = self.peers.lock();
         let relayed = peers.values().flat_map(|(_, response)| &response.datacenters);
 
         let is_usable = |report: &&DatacenterReport| {
@@ -122,17 +119,17 @@ impl Reports {
 
     /// Returns the rotation error that another server of this datacenter reported.
     pub(crate) fn rotation_error_of(&self, node: NodeId) -> Option<String> {
-        lock(&self.peers).get(&node)?.1.rotation_error.clone()
+        self.peers.lock().get(&node)?.1.rotation_error.clone()
     }
 
     /// Returns the members that servers with empty disks would not find before they form a second CA.
     pub fn unlisted_members(&self) -> Vec<Name> {
-        lock(&self.unlisted_members).clone()
+        self.unlisted_members.lock().clone()
     }
 
     /// Returns the problem to report while the primary rejects this secondary as unknown.
     pub fn removal(&self) -> Option<String> {
-        lock(&self.removal).clone()
+        self.removal.lock().clone()
     }
 }
 
@@ -140,7 +137,7 @@ impl Reports {
 /// datacenter or all). The settings are empty for a server that has not responded.
 fn local_servers(context: &ServerContext, state: &State, scope: Scope) -> Vec<ServerSettings> {
     let reports = context.reports();
-    let peers = lock(&reports.peers);
+    let peers = reports.peers.lock();
     let servers = state.cluster().members().map(|member| {
         let values = if member.node == context.identity.node {
             reports.own_settings.get()
@@ -165,7 +162,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
     ReportResponse {
         settings: reports.own_settings.get().cloned().unwrap_or_default(),
         rotation_error: context.task_errors.error_for(ROTATE),
-        datacenters: lock(&reports.datacenters).values().cloned().collect(),
+        datacenters: reports.datacenters.lock().values().cloned().collect(),
         backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
         audit_problem: context.audit.as_ref().and_then(|audit| audit.problem()),
         audit_retention_problem: context
@@ -207,7 +204,7 @@ pub fn key_encryption(context: &ServerContext, node: NodeId) -> Option<String> {
     let backend = if node == context.identity.node {
         own_key_encryption(context)
     } else {
-        lock(&context.reports().peers).get(&node)?.1.key_encryption.clone()
+        context.reports().peers.lock().get(&node)?.1.key_encryption.clone()
     };
     Some(backend.unwrap_or_else(|| OFF.into()))
 }
@@ -231,7 +228,7 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
         )),
     };
 
-    let mut since = lock(&context.reports().not_issuing_since);
+    let mut since = context.reports().not_issuing_since.lock();
     if problem.is_none() {
         *since = None;
         return None;
@@ -247,7 +244,7 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
 fn second_primary_problem(context: &ServerContext) -> Option<String> {
     let state = &context.replica.state().state;
     let name =
-        lock(&context.reports().other_primaries).iter().find(|name| state.recovery().awaits_handback(name)).cloned()?;
+        context.reports().other_primaries.lock().iter().find(|name| state.recovery().awaits_handback(name)).cloned()?;
     context.replica.status().leadership.is_ready_leader().then(|| {
         format!(
             "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \

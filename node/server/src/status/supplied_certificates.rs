@@ -1,7 +1,5 @@
 //! Monitors the expiry of the certificates and tokens that operators supply, which carrack cannot renew.
 
-use std::sync::Mutex;
-
 use carrack_authority::{
     State, WatchKey,
     access::login::KUBERNETES,
@@ -18,9 +16,9 @@ use carrack_base::{
     },
 };
 use carrack_integrations::auth::kubernetes::settings::Settings;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
-use super::reports::lock;
 use crate::context::ServerContext;
 
 /// The supplied certificates in the replicated state. They are parsed again only when their records change.
@@ -33,7 +31,7 @@ pub fn stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificate>
     let revisions =
         Vec::from_iter(tables.into_iter().chain(state.access().logins().methods().map(|method| method.modified)));
 
-    let mut cached = lock(&context.reports().stored_certificates.0);
+    let mut cached = context.reports().stored_certificates.0.lock();
     if cached.0 != revisions {
         *cached = (revisions, parse_stored(context, state));
     }
@@ -83,7 +81,7 @@ pub(crate) fn local(context: &ServerContext) -> Vec<WatchedCertificate> {
     let https = https.map(|period| WatchedCertificate::new(CertificateKind::Https, &context.identity.name, period));
 
     let is_leader = context.replica.subscribe().borrow().is_ready_leader();
-    let provider = is_leader.then(|| lock(&context.providers.credentials).clone());
+    let provider = is_leader.then(|| context.providers.credentials.lock().clone());
     https.into_iter().chain(provider.into_iter().flatten()).collect()
 }
 

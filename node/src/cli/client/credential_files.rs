@@ -1,7 +1,5 @@
 //! Rereads the CA and token files before each request, so that a long-running command uses their replacements.
 
-use std::sync::PoisonError;
-
 use carrack_base::file_worker;
 
 use super::{Client, ca_modification_times, http_client};
@@ -22,12 +20,12 @@ impl Client {
             }
         }
 
-        self.http.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.http.lock().0.clone()
     }
 
     /// Holds no lock during I/O, which may block forever.
     fn reload_ca_files(&self) {
-        let current = || self.http.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = || self.http.lock();
 
         let modified = ca_modification_times(&self.connection);
         if current().1 == modified {

@@ -1,10 +1,7 @@
 //! One simulated workload of the prober. It watches its certificate and its agent's trust bundle with blocking queries,
 //! and rebuilds its TLS configuration whenever either changes.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::TrustDomain;
 use carrack_base::{
@@ -17,6 +14,7 @@ use carrack_client::{
     endpoints::{LIST_AGENT_ROOTS, READ_AGENT_LEAF},
 };
 use carrack_ports::error_chain::format_chain;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::{task::JoinSet, time::sleep};
 
@@ -92,7 +90,7 @@ impl WatchedWorkload {
     }
 
     fn with_state<T>(&self, access: impl FnOnce(&mut WorkloadState) -> T) -> T {
-        access(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.state.lock())
     }
 
     async fn watch_route<T: DeserializeOwned>(

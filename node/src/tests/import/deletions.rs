@@ -1,12 +1,10 @@
 //! A repeated import deletes an object only if Consul has deleted it.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use axum::{Router, extract::Request, http::StatusCode};
 use carrack_authority::access::acl::PolicyId;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{IMPORT, export, id, import, jwt_method, plan, policy, token};
@@ -113,7 +111,7 @@ async fn no_failed_or_empty_response_of_consul_deletes_an_object() {
     let fault: Fault = Arc::new(Mutex::new((usize::MAX, (StatusCode::OK, ""), 0)));
     let shared = fault.clone();
     let respond = move |request: Request| {
-        let (position, (status, body), count) = &mut *shared.lock().unwrap();
+        let (position, (status, body), count) = &mut *shared.lock();
         *count += 1;
         std::future::ready(if count == position {
             (*status, (*body).to_owned())
@@ -130,7 +128,7 @@ async fn no_failed_or_empty_response_of_consul_deletes_an_object() {
     let datacenter = Datacenter::begin().await;
     import(&datacenter, json!(consul_api::read(&consul).await.unwrap())).await;
     let before = imported(&datacenter);
-    let requests = fault.lock().unwrap().2;
+    let requests = fault.lock().2;
     assert_eq!(before.len(), 18);
 
     let responses = [
@@ -149,7 +147,7 @@ async fn no_failed_or_empty_response_of_consul_deletes_an_object() {
         (StatusCode::INTERNAL_SERVER_ERROR, "invalid config entry kind"),
     ];
     for (position, response) in (1..=requests).flat_map(|position| responses.map(|response| (position, response))) {
-        *fault.lock().unwrap() = (position, response, 0);
+        *fault.lock() = (position, response, 0);
         if let Ok(read) = consul_api::read(&consul).await {
             datacenter.put(IMPORT).managed().json(&json!(read)).send().await;
             assert_eq!(imported(&datacenter), before, "request {position} got {response:?}");

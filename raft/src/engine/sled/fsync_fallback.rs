@@ -3,12 +3,9 @@
 //! sled prefers `sync_file_range`, which leaves writes in the drive's cache, and uses fsync only if the kernel lacks
 //! that call. A seccomp filter therefore makes `sync_file_range` fail with `ENOSYS` in this process.
 
-use std::{
-    collections::BTreeMap,
-    env::consts::ARCH,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, env::consts::ARCH};
 
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch, apply_filter_all_threads};
 
@@ -17,7 +14,7 @@ pub(super) static IS_DONE: Mutex<bool> = Mutex::new(false);
 
 /// Installs the seccomp filter. Afterwards, each sled write is durable before a later write depends on it.
 pub(super) fn sync_each_write() -> Result<(), seccompiler::Error> {
-    let mut is_installed = IS_DONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut is_installed = IS_DONE.lock();
     if !*is_installed {
         block_system_call(libc::SYS_sync_file_range, Errno::NOSYS)?;
         *is_installed = true;

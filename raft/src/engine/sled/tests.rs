@@ -177,7 +177,7 @@ fn engine_uses_synchronous_writes_or_the_fsync_fallback_or_warns() {
                 synchronous_writes::write_synchronously(directory.path()).is_err(),
                 "{kind} supports the flag, but it was not set"
             );
-            assert!(*fsync_fallback::IS_DONE.lock().unwrap(), "the fsync fallback is not active on {kind}");
+            assert!(*fsync_fallback::IS_DONE.lock(), "the fsync fallback is not active on {kind}");
         }
     }
 }

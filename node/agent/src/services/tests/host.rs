@@ -4,12 +4,12 @@ use std::{
     collections::BTreeMap,
     io::{self, Cursor, ErrorKind, Read},
     net::SocketAddr,
-    sync::{Mutex, MutexGuard},
 };
 
 use carrack_base::network::{Listen, Network};
 use carrack_ports::{BoxedStream, Files, NewFile};
 use futures::future::{BoxFuture, ready};
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(super) struct Host(Mutex<HostState>);
@@ -26,7 +26,7 @@ pub(super) struct HostState {
 
 impl Host {
     pub(super) fn state(&self) -> MutexGuard<'_, HostState> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 

@@ -127,12 +127,12 @@ async fn only_unwatched_lists_become_idle() {
     let (cache, watch) = established_watch();
     tokio::time::advance(IDLE_MAX).await;
     cache.unsubscribe_idle();
-    assert_eq!(cache.lock().catalog.topics().count(), 1);
+    assert_eq!(cache.topics.lock().catalog.topics().count(), 1);
 
     drop(watch);
     tokio::time::advance(IDLE_MAX).await;
     cache.unsubscribe_idle();
-    assert_eq!(cache.lock().catalog.topics().count(), 0);
+    assert_eq!(cache.topics.lock().catalog.topics().count(), 0);
 }
 
 #[tokio::test]

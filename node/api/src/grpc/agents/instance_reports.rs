@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -23,6 +22,7 @@ use carrack_server::catalog::{
     record_invalid_report, store_differences,
 };
 use futures::{Stream, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::timeout,
@@ -143,7 +143,7 @@ impl ReportReader {
     }
 
     async fn acquire(&self, agent_key: Digest) -> Result<LongReportPermit<'_>, Status> {
-        if !self.lock_agents().insert(agent_key) {
+        if !self.agents.lock().insert(agent_key) {
             return Err(Status::resource_exhausted("the server is still reading this agent's previous report"));
         }
 
@@ -151,15 +151,11 @@ impl ReportReader {
         permit.granted.replace(self.long_reports.acquire().await.expect("the semaphore is never closed"));
         Ok(permit)
     }
-
-    fn lock_agents(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.agents.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for LongReportPermit<'_> {
     fn drop(&mut self) {
-        self.reader.lock_agents().remove(&self.agent_key);
+        self.reader.agents.lock().remove(&self.agent_key);
     }
 }
 

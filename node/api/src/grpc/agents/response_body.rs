@@ -5,7 +5,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -18,6 +18,7 @@ use carrack_proto::{
 };
 use futures::{StreamExt, stream};
 use hyper::body::{Body, Frame};
+use parking_lot::Mutex;
 use tonic::{Response, Status};
 
 use crate::rpcs::RpcStream;
@@ -66,7 +67,7 @@ pub(in crate::grpc) fn install_stream_body(
     mut response: http::Response<axum::body::Body>,
 ) -> http::Response<axum::body::Body> {
     if let Some(BodyExtension(body)) = response.extensions_mut().remove()
-        && let Some(body) = body.lock().unwrap_or_else(PoisonError::into_inner).take()
+        && let Some(body) = body.lock().take()
     {
         *response.body_mut() = axum::body::Body::new(body);
     }

@@ -3,13 +3,10 @@
 //! Reads run one at a time, in short slices. A read first queues behind the reads of its own token, and then behind
 //! those of its token's namespace. One tenant therefore has only a few places in the shared queue.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::access::acl::AccessorId;
+use parking_lot::Mutex;
 use tokio::{
     sync::{self, OwnedSemaphorePermit, Semaphore},
     task::yield_now,
@@ -66,7 +63,7 @@ impl ReadBudget {
     async fn enqueue(&self, tenant: Tenant, active_max: usize) -> QueueEntry<'_> {
         // The entry is created first, so that it also cleans up after a cancelled wait.
         let mut entry = QueueEntry { budget: self, tenant: tenant.clone(), permit: None };
-        let queue = self.lock_queues().entry(tenant).or_insert_with(|| Arc::new(Semaphore::new(active_max))).clone();
+        let queue = self.queues.lock().entry(tenant).or_insert_with(|| Arc::new(Semaphore::new(active_max))).clone();
 
         entry.permit = Some(queue.acquire_owned().await.expect("the semaphore is never closed"));
         entry
@@ -78,10 +75,6 @@ impl ReadBudget {
             sleep_until(*repaid_at - BURST_WINDOW).await;
         }
         Slice { repaid_at, started_at: Instant::now() }
-    }
-
-    fn lock_queues(&self) -> std::sync::MutexGuard<'_, BTreeMap<Tenant, Arc<Semaphore>>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -127,7 +120,7 @@ impl Drop for QueueEntry<'_> {
     fn drop(&mut self) {
         drop(self.permit.take());
 
-        let mut queues = self.budget.lock_queues();
+        let mut queues = self.budget.queues.lock();
         if queues.get(&self.tenant).is_some_and(|queue| Arc::strong_count(queue) == 1) {
             queues.remove(&self.tenant);
         }
@@ -166,7 +159,7 @@ mod tests {
 
         let work_before_last_slice = SLICE * (20 * 50 - 1);
         assert!(durations.into_iter().max().unwrap() + BURST_WINDOW >= work_before_last_slice * CORE_SHARE_DIVISOR);
-        assert!(budget.lock_queues().is_empty());
+        assert!(budget.queues.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -192,6 +185,6 @@ mod tests {
         assert!(waiting.iter().all(|result| matches!(result, Err(HttpError::RateLimited { .. }))));
 
         drop(running);
-        assert!(budget.lock_queues().is_empty());
+        assert!(budget.queues.lock().is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! Monitoring endpoints for liveness, readiness and metrics. None of them needs a quorum, and only the Consul-format
 //! metrics need a token.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use axum::{
     body::Body,
@@ -108,7 +108,7 @@ fn update_gauges(request: &RequestContext) {
     });
     api_state.leaves.update_metrics();
 
-    let mut counted_at = api_state.problems_counted_at.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut counted_at = api_state.problems_counted_at.lock();
     if counted_at.is_none_or(|time| time.elapsed() >= PROBLEM_COUNT_TTL) {
         metrics.set_problems(context.identity.datacenter.as_str(), &problems::list(context, &applied.state));
         metrics.set_waits(&waits(&applied.state, context.now(), &context.wait_presence()), context.now());

@@ -1,15 +1,12 @@
 //! The routes behind signing in to the web UI. They audit each sign-in, and let each sign-in link work once. They need
 //! no quorum, because operators use the UI during an outage.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use carrack_authority::{access::acl::AccessorId, id::RequestId};
 use carrack_client::cluster::{EmptyRequest, SignInLink, SignInRequest};
 use carrack_server::audit::trail::new_request_id;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::http::{
@@ -35,7 +32,7 @@ pub(crate) struct SignInLinks(Mutex<VecDeque<Link>>);
 
 impl SignInLinks {
     fn unexpired(&self) -> MutexGuard<'_, VecDeque<Link>> {
-        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.0.lock();
         let now = Instant::now();
         links.retain(|link| link.expires_at > now);
         links

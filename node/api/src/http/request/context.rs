@@ -1,12 +1,7 @@
 //! The per-request context that handlers use to read the state and propose commands. The caller's token and permission
 //! are checked against every version of the state that a handler sees, including after a blocking query wakes up.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{body::Bytes, http::Method, response::Response};
 use carrack_authority::{
@@ -25,6 +20,7 @@ use carrack_server::{
     status::readiness::superseded_problem,
 };
 use futures::future::{BoxFuture, select_all};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -199,7 +195,7 @@ impl ListedNamespaces<'_> {
             return only.as_str() == namespace;
         }
 
-        let mut readable = self.readable.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readable = self.readable.lock();
         if let Some(is_readable) = readable.get(namespace) {
             return *is_readable;
         }
@@ -211,7 +207,7 @@ impl ListedNamespaces<'_> {
 
     /// Returns whether any namespace was omitted because the caller may not read it.
     pub fn is_filtered(&self) -> bool {
-        self.readable.lock().unwrap_or_else(PoisonError::into_inner).values().any(|is_readable| !is_readable)
+        self.readable.lock().values().any(|is_readable| !is_readable)
     }
 
     /// Returns the namespace if the list request covers exactly one and it is not `default`. Its objects can then be

@@ -3,12 +3,13 @@
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::Notify,
@@ -60,7 +61,7 @@ impl Activity {
 
     /// Records that a request's headers are complete, and returns its in-flight guard.
     pub(super) fn begin(&self) -> InFlight {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         state.in_flight += 1;
         state.has_received_request = true;
         state.head_since = None;
@@ -73,7 +74,7 @@ impl Activity {
     /// Completes when the connection exceeds the idle timeout or the header timeout.
     pub(super) async fn timed_out(&self) {
         loop {
-            let deadline = self.lock().deadline();
+            let deadline = self.0.state.lock().deadline();
             match deadline {
                 Some(deadline) if deadline <= Instant::now() => return,
                 Some(deadline) => tokio::select! {
@@ -87,13 +88,13 @@ impl Activity {
 
     /// Completes when the connection's first request has started, or immediately if it already has.
     pub(super) async fn first_request(&self) {
-        while !self.lock().has_received_request {
+        while !self.0.state.lock().has_received_request {
             self.0.changed.notified().await;
         }
     }
 
     fn received(&self, bytes: &[u8]) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         if state.protocol == Protocol::Unknown {
             let is_http_2 = HTTP_2_PREFACE_START.starts_with(&bytes[..bytes.len().min(HTTP_2_PREFACE_START.len())]);
             state.protocol = if is_http_2 { Protocol::Http2 } else { Protocol::Http1 };
@@ -109,7 +110,7 @@ impl Activity {
     /// Records that bytes were sent. On HTTP/2 they could be a ping reply, which must not keep the connection alive, so
     /// only response bodies count as activity there.
     fn sent(&self) {
-        let mut state = self.lock();
+        let mut state = self.0.state.lock();
         if state.protocol != Protocol::Http2 {
             state.last = Instant::now();
         }
@@ -118,10 +119,6 @@ impl Activity {
     /// Wraps a response body so that sending each of its frames counts as activity.
     pub(super) fn track_body(&self, body: Body) -> Body {
         Body::new(TrackedBody { body, activity: self.clone() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -135,7 +132,7 @@ impl State {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.0.state.lock();
         state.in_flight -= 1;
         state.last = Instant::now();
         drop(state);
@@ -158,7 +155,7 @@ impl HttpBody for TrackedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         if polled.is_ready() {
-            self.activity.lock().last = Instant::now();
+            self.activity.0.state.lock().last = Instant::now();
         }
         polled
     }

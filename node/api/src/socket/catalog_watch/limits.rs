@@ -1,13 +1,11 @@
 //! Limits the open catalog watches, so that no program or namespace can occupy all of the agent's catalog topics.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_agent::state_cache::CATALOG_TOPICS_MAX;
 use carrack_authority::spiffe::Name;
 use carrack_base::local_sockets::Caller;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::socket::connection::ConnectionOwner;
@@ -47,7 +45,7 @@ pub(in crate::socket) struct WatchCounts(Mutex<BTreeMap<WatchOwner, usize>>);
 impl WatchCounts {
     pub(super) fn try_acquire(self: &Arc<Self>, caller: &Caller, namespace: &Name) -> Result<WatchPermit, Status> {
         let owners = [WatchOwner::Caller(caller.into()), WatchOwner::Namespace(namespace.clone())];
-        let mut counts = self.lock();
+        let mut counts = self.0.lock();
         for owner in &owners {
             owner.check_limit(counts.get(owner).copied().unwrap_or_default())?;
         }
@@ -56,10 +54,6 @@ impl WatchCounts {
             *counts.entry(owner.clone()).or_default() += 1;
         }
         Ok(WatchPermit { counts: self.clone(), owners })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<WatchOwner, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

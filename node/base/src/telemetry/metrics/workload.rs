@@ -1,15 +1,13 @@
 //! Metrics for serving workloads. They are recorded on agents, and on servers that act as the agent for their own host.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use carrack_authority::{
     access::intention::{ClientId, DecisionBasis},
     spiffe::Name,
     time::Timestamp,
 };
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
@@ -212,7 +210,7 @@ impl super::Metrics {
     pub fn count_flow(&self, client: &ClientId, target: &Name, is_allowed: bool) {
         let pair = (client.to_string(), target.to_string());
         let is_known = {
-            let mut known = self.agent.known_flows.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.agent.known_flows.lock();
             known.contains(&pair) || (known.len() < FLOWS_MAX && known.insert(pair.clone()))
         };
 

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeSet,
     convert::Infallible,
-    sync::Mutex,
     task::{Context, Poll},
     time::Duration,
 };
@@ -11,6 +10,7 @@ use std::{
 use carrack_authority::id::NodeId;
 use hyper::http;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -105,7 +105,7 @@ async fn tap_captures_only_outgoing_bytes() {
         let captured = captured.clone();
         Arc::new(move |port| {
             let captured = captured.clone();
-            Box::new(move |bytes: &[u8]| captured.lock().unwrap().push((port, bytes.to_vec())))
+            Box::new(move |bytes: &[u8]| captured.lock().push((port, bytes.to_vec())))
         })
     };
 
@@ -120,9 +120,9 @@ async fn tap_captures_only_outgoing_bytes() {
     let slices = [std::io::IoSlice::new(b"ping"), std::io::IoSlice::new(b"pong")];
     let sent = dialled.write_vectored(&slices).await.unwrap();
 
-    let all: Vec<u8> = captured.lock().unwrap().iter().flat_map(|(_, bytes)| bytes.clone()).collect();
+    let all: Vec<u8> = captured.lock().iter().flat_map(|(_, bytes)| bytes.clone()).collect();
     assert_eq!(all, b"pingpong"[..sent]);
-    assert!(captured.lock().unwrap().iter().all(|(port, _)| *port == Port::Raft));
+    assert!(captured.lock().iter().all(|(port, _)| *port == Port::Raft));
 }
 
 #[tokio::test]

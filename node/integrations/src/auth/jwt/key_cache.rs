@@ -3,17 +3,14 @@
 
 mod fetch;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{access::login::METHODS_MAX, text::stable_text::PLATFORM_KEYS};
 use carrack_base::{
     jwt::token::{SignedToken, VerifiedPayload},
     log,
 };
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::fetch::KeyEndpoint;
@@ -176,7 +173,7 @@ impl JwksCache {
 
     /// Finds or creates the cache entry for an endpoint, and evicts the least recently used entry if the cache is full.
     fn state_of(&self, endpoint: &KeyEndpoint) -> watch::Sender<FetchState> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         if entries.len() >= ENDPOINTS_MAX
             && !entries.contains_key(endpoint)
             && let Some(oldest) = entries.iter().min_by_key(|(_, entry)| entry.used_at).map(|(key, _)| key.clone())

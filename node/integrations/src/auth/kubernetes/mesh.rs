@@ -3,10 +3,7 @@
 
 mod failures;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     State,
@@ -16,6 +13,7 @@ use carrack_authority::{
     roots::mesh::MeshKind,
     spiffe::Name,
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::failures::RecentFailures;
@@ -103,31 +101,26 @@ impl Mesh {
     /// Records whether the TokenReview of a proxy's token completed. A review that rejects the token does not count as
     /// a failure.
     pub fn record_review(&self, method: &AuthMethod, failure: Option<String>) {
-        *self.review_failure.lock().unwrap_or_else(PoisonError::into_inner) =
-            failure.map(|text| (method.modified, text));
+        *self.review_failure.lock() = failure.map(|text| (method.modified, text));
     }
 
     pub fn record_success(&self) {
-        self.recent().record_success(Instant::now());
+        self.recent.lock().record_success(Instant::now());
     }
 
     /// Records that the request of an authenticated proxy was refused because of its content.
     pub fn record_refusal(&self, cause: &str) {
-        self.recent().record_refusal(cause, Instant::now());
+        self.recent.lock().record_refusal(cause, Instant::now());
     }
 
     pub fn record_failed_handshake(&self, cause: &str) {
-        self.recent().record_failed_handshake(cause, Instant::now());
+        self.recent.lock().record_failed_handshake(cause, Instant::now());
     }
 
     /// Returns a problem if the mesh's requests keep failing.
     pub fn failures(&self) -> Option<String> {
-        let cause = self.recent().describe(Instant::now())?;
+        let cause = self.recent.lock().describe(Instant::now())?;
         Some(format!("{} proxies cannot get certificates: {cause}", self.kind))
-    }
-
-    fn recent(&self) -> MutexGuard<'_, RecentFailures> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a warning if the mesh has no configured auth method and several candidates exist. It is shown to an
@@ -153,7 +146,7 @@ impl Mesh {
     }
 
     fn failure_of(&self, method: &AuthMethod) -> Option<String> {
-        let failure = self.review_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let failure = self.review_failure.lock().clone();
         failure.filter(|(revision, _)| *revision == method.modified).map(|(_, text)| text)
     }
 

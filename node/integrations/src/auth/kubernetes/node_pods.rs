@@ -3,11 +3,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use carrack_authority::{cluster::agent::ProvenPod, spiffe::Name, time::Timestamp};
+use parking_lot::Mutex;
 use reqwest::StatusCode;
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -172,7 +173,7 @@ impl Kubernetes {
     }
 
     fn cached_list(&self, method: &Name, node: &str) -> Arc<tokio::sync::Mutex<CachedList>> {
-        let mut lists = self.pod_lists.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.pod_lists.lock();
         let key = (method.clone(), node.into());
         if lists.len() >= CACHED_LISTS_MAX && !lists.contains_key(&key) {
             lists.clear();

@@ -1,13 +1,11 @@
 //! Sends the requests that both flows share, within each auth method's limit on concurrent calls.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{access::login::METHODS_MAX, spiffe::Name, time::Timestamp};
 use carrack_base::{jwt::token::UnverifiedToken, log};
 use carrack_ports::error_chain::format_chain;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use zeroize::Zeroizing;
@@ -47,7 +45,7 @@ impl MethodClients {
     }
 
     fn client(&self, method: &Name, provider: &RemoteEndpoint) -> Result<Arc<MethodClient>, ProviderError> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if let Some(client) = clients.get(method).filter(|client| client.provider == *provider) {
             return Ok(client.clone());
         }

@@ -4,7 +4,7 @@ mod code_flow;
 mod device_flow;
 mod settings;
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
 use carrack_authority::time::Timestamp;
 use carrack_base::{
@@ -12,6 +12,7 @@ use carrack_base::{
     system::SystemEntropy,
 };
 use futures::future::{self, BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
@@ -54,9 +55,9 @@ impl ProviderClient for ScriptedProvider {
             Authorization::Basic { user, password } => format!("{user}:{password}"),
             Authorization::Bearer(token) => token.into(),
         });
-        self.requests.lock().unwrap().entry(path.into()).or_default().push(RecordedRequest { form, credentials });
+        self.requests.lock().entry(path.into()).or_default().push(RecordedRequest { form, credentials });
 
-        match self.responses.lock().unwrap().get(path).cloned() {
+        match self.responses.lock().get(path).cloned() {
             Some((status, body)) => future::ok(ProviderResponse { status, body: body.to_string().into() }).boxed(),
             None => future::pending().boxed(),
         }
@@ -107,11 +108,11 @@ impl Fixture {
     }
 
     fn respond(&self, path: &'static str, status: u16, body: Value) {
-        self.provider.responses.lock().unwrap().insert(path, (status, body));
+        self.provider.responses.lock().insert(path, (status, body));
     }
 
     fn requests(&self, path: &str) -> Vec<RecordedRequest> {
-        self.provider.requests.lock().unwrap().get(path).cloned().unwrap_or_default()
+        self.provider.requests.lock().get(path).cloned().unwrap_or_default()
     }
 
     /// Sets the discovery document.

@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -22,6 +21,7 @@ use carrack_authority::{
 use carrack_aws_pca::{AwsError, Certificate, KeyAlgorithm, PathLength, PrivateCa, Settings};
 use carrack_ports::error_chain::format_chain;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::AwsSettings;
@@ -151,7 +151,7 @@ impl AwsProvider {
 
     /// Returns the ARN of a root's CA.
     async fn arn(&self, root: &Root) -> Result<String, ProviderError> {
-        if let Some(cached) = self.arns.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
+        if let Some(cached) = self.arns.lock().get(&root.material.id) {
             return Ok(cached.clone());
         }
 
@@ -170,7 +170,7 @@ impl AwsProvider {
         let arn = found
             .ok_or_else(|| self.refused(format!("the CA of root {} no longer exists in AWS", root.material.id)))?;
 
-        self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.material.id, arn.clone());
+        self.arns.lock().insert(root.material.id, arn.clone());
         Ok(arn)
     }
 
@@ -245,7 +245,7 @@ impl CaProvider for AwsProvider {
                 .await?
                 .ok_or_else(|| self.refused("AWS did not create a CA".into()))?;
             let root = self.adopt(&arn, &request).await?;
-            self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.id, arn);
+            self.arns.lock().insert(root.id, arn);
             Ok(root)
         }
         .boxed()

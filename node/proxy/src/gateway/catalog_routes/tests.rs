@@ -59,7 +59,7 @@ async fn unknown_names_are_limited_expire_and_evict_no_subscription() {
 
     sleep(LOOKUP_TTL).await;
     routes.sweep();
-    wait_until(|| agent.watches.lock().unwrap().iter().filter(|watch| watch.is_closed()).count() == LOOKUPS_MAX).await;
+    wait_until(|| agent.watches.lock().iter().filter(|watch| watch.is_closed()).count() == LOOKUPS_MAX).await;
     assert!(routes.endpoints(ROUTE, &service(SUBSCRIPTIONS_MAX)).is_ok());
 }
 

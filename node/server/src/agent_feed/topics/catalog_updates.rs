@@ -25,7 +25,7 @@ impl CatalogUpdates {
     /// Waits until a topic has changed, and returns its encoded size. This method is cancel safe.
     pub async fn next_size(&self) -> usize {
         loop {
-            let size = self.next_in(&self.catalog_topics.lock()).map(|(_, value)| value.update.encoded_len());
+            let size = self.next_in(&self.catalog_topics.pending.lock()).map(|(_, value)| value.update.encoded_len());
             if let Some(size) = size {
                 return size;
             }
@@ -35,11 +35,11 @@ impl CatalogUpdates {
 
     /// Takes the next value with its subscription number, unless an update of another kind must be sent first.
     pub fn take(&mut self) -> Option<(u32, Arc<TopicValue>)> {
-        if !self.other_topics.lock().is_empty() {
+        if !self.other_topics.pending.lock().is_empty() {
             return None;
         }
 
-        let mut pending = self.catalog_topics.lock();
+        let mut pending = self.catalog_topics.pending.lock();
         self.last_number = *self.next_in(&pending)?.0;
         pending.remove_entry(&self.last_number)
     }
@@ -64,7 +64,7 @@ mod tests {
         updates.other_topics.notify(3, value.clone());
         assert_eq!(updates.take(), None);
 
-        updates.other_topics.lock().clear();
+        updates.other_topics.pending.lock().clear();
         for expected in [1, 2, 1] {
             updates.catalog_topics.notify(1, value.clone());
             assert_eq!(updates.take().unwrap().0, expected);

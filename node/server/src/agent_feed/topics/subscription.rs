@@ -1,12 +1,10 @@
 //! The subscriptions of one agent stream, and the notifier that delivers their changes. The notifier holds only the
 //! latest value of each topic, so the backlog of a slow stream is bounded.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::cluster::agent::ProvenPod;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{CatalogUpdates, Topic, TopicRegistry, TopicValue, Topics};
@@ -59,7 +57,7 @@ pub enum SubscriptionLimitError {
 /// The pending updates of one stream: the latest value of each changed topic, keyed by subscription number.
 #[derive(Default)]
 pub(super) struct Notifier {
-    pending: Mutex<BTreeMap<u32, Arc<TopicValue>>>,
+    pub(super) pending: Mutex<BTreeMap<u32, Arc<TopicValue>>>,
     has_pending: Notify,
 }
 
@@ -80,7 +78,7 @@ pub struct Subscriptions {
 impl Topics {
     /// Registers a new stream without subscriptions.
     pub fn register_stream(self: &Arc<Self>) -> Subscriptions {
-        let mut registry = self.lock();
+        let mut registry = self.registry.lock();
         registry.streams += 1;
         Subscriptions {
             topics: self.clone(),
@@ -107,7 +105,7 @@ impl Subscriptions {
         let quota = if topic.is_catalog() { &self.topics.pod_catalog_quota } else { &self.topics.pod_quota };
         let pod_permit = quota.try_acquire(self.pod.as_ref())?;
 
-        let mut registry = self.topics.lock();
+        let mut registry = self.topics.registry.lock();
         self.check_limits(&registry, &topic)?;
 
         let topic = registry.intern(topic);
@@ -140,7 +138,7 @@ impl Subscriptions {
         let value = self.subscribe(number, Topic::Revoked)?;
 
         // A newer value may already be pending.
-        self.notifier.lock().entry(number).or_insert(value);
+        self.notifier.pending.lock().entry(number).or_insert(value);
         Ok(())
     }
 
@@ -182,8 +180,8 @@ impl Subscriptions {
     /// Cancels a subscription.
     pub fn unsubscribe(&mut self, number: u32) {
         let Some(topic) = self.items.remove(&number) else { return };
-        self.topics.lock().unsubscribe(&topic, (self.stream, number));
-        self.notifier_for(&topic).lock().remove(&number);
+        self.topics.registry.lock().unsubscribe(&topic, (self.stream, number));
+        self.notifier_for(&topic).pending.lock().remove(&number);
         self.catalog_count -= usize::from(topic.is_catalog());
         self.pod_permits.remove(&number);
     }
@@ -212,7 +210,7 @@ impl Subscriptions {
     /// subscription. This method is cancel safe.
     pub async fn changed(&mut self) -> (u32, Arc<TopicValue>) {
         loop {
-            let pending = self.notifier.lock().pop_first();
+            let pending = self.notifier.pending.lock().pop_first();
             if let Some((number, value)) = pending {
                 if value.is_terminal() {
                     self.unsubscribe(number);
@@ -226,7 +224,7 @@ impl Subscriptions {
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        let mut registry = self.topics.lock();
+        let mut registry = self.topics.registry.lock();
         for (number, topic) in std::mem::take(&mut self.items) {
             registry.unsubscribe(&topic, (self.stream, number));
         }
@@ -235,16 +233,11 @@ impl Drop for Subscriptions {
 
 impl Notifier {
     pub(super) fn notify(&self, number: u32, value: Arc<TopicValue>) {
-        self.lock().insert(number, value);
+        self.pending.lock().insert(number, value);
         self.has_pending.notify_one();
     }
 
     pub(super) async fn notified(&self) {
         self.has_pending.notified().await;
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<TopicValue>>> {
-        // Poisoning is harmless: each update is one map operation, so a panic leaves no partial state.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,13 +1,11 @@
 //! Reports links between the servers of a datacenter whose round-trip time is too high for the Raft timeouts.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use carrack_authority::State;
 use carrack_base::{config::duration, log};
 use carrack_raft::{Replica, SlowLinks};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::cluster::quorum_check::name;
@@ -22,7 +20,7 @@ pub struct LatencyMonitor(Mutex<Option<SlowLinks>>);
 impl LatencyMonitor {
     /// Returns the problem that `carrack status` shows while a link is too slow.
     pub fn problem(&self, state: &State) -> Option<String> {
-        let slow = self.lock().clone()?;
+        let slow = self.0.lock().clone()?;
         let links = slow.round_trips.iter();
         let links = links.map(|(node, time)| format!("{} ms to server {}", time.as_millis(), name(state, *node)));
         Some(format!(
@@ -41,16 +39,12 @@ impl LatencyMonitor {
         loop {
             sleep(MEASURE_INTERVAL).await;
             let slow = replica.measure_slow_links().await;
-            let previous = std::mem::replace(&mut *self.lock(), slow);
+            let previous = std::mem::replace(&mut *self.0.lock(), slow);
             if previous.is_none()
                 && let Some(problem) = self.problem(&replica.state().state)
             {
                 log::warn!("{problem}");
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<SlowLinks>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,14 +4,11 @@
 //! the cached failures of both. For example, a new secondary dials the primary before the primary has admitted it. That
 //! rejection must not fail a client's request after the secondary has started to replicate.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_federation::WanError;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a failure is cached.
@@ -42,29 +39,25 @@ impl DialFailures {
     }
 
     pub(super) fn start_attempt(&self, datacenter: &Name) -> DialAttempt {
-        DialAttempt(lock(&self.connections).get(datacenter).copied().unwrap_or(0))
+        DialAttempt(self.connections.lock().get(datacenter).copied().unwrap_or(0))
     }
 
     pub(super) fn record_connection(&self, datacenter: &Name) {
-        *lock(&self.connections).entry(datacenter.clone()).or_default() += 1;
+        *self.connections.lock().entry(datacenter.clone()).or_default() += 1;
     }
 
     pub(super) fn record_failure(&self, datacenter: &Name, attempt: DialAttempt, error: WanError) {
         let until = Instant::now() + REDIAL_DELAY;
-        lock(&self.failures).insert(datacenter.clone(), Failure { attempt, until, error });
+        self.failures.lock().insert(datacenter.clone(), Failure { attempt, until, error });
     }
 
     /// Returns the error of a recent attempt, unless a pool has connected since that attempt started.
     pub(super) fn cached(&self, datacenter: &Name) -> Option<WanError> {
         let current = self.start_attempt(datacenter);
-        let failures = lock(&self.failures);
+        let failures = self.failures.lock();
         let failure = failures.get(datacenter)?;
         (failure.attempt == current && Instant::now() < failure.until).then(|| failure.error.clone())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,17 +3,14 @@
 //! A rotation does not wait for this task. Until it has published a new root, the API server verifies the servers
 //! through that root's cross-signed certificate.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{State, WatchKey, key::Der, roots::root::Ca, spiffe::Name, x509::pem};
 use carrack_base::config::InjectConfig;
 use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::reconciler::{Step, StepError, Task, TaskScope};
@@ -34,7 +31,7 @@ struct RecentRoots(Mutex<BTreeMap<Der, Instant>>);
 impl RecentRoots {
     /// Records the current roots, and returns them with the recently removed ones, in a stable order.
     fn update(&self, current: Vec<Der>, now: Instant) -> Vec<Der> {
-        let mut roots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut roots = self.0.lock();
 
         roots.extend(current.into_iter().map(|root| (root, now)));
         roots.retain(|_, seen_at| now.duration_since(*seen_at) < REMOVED_ROOT_GRACE);

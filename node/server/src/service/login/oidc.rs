@@ -12,12 +12,11 @@ mod rate_limit;
 mod state;
 pub(super) mod warnings;
 
-use std::sync::Mutex;
-
 use carrack_authority::{access::login::OIDC, audit::Actor, spiffe::Name, text::stable_text::PLATFORM_AUTH_METHOD};
 use carrack_base::log;
 use carrack_client::oidc::{OidcMethodEntry, OidcMethods};
 use carrack_integrations::auth::oidc::{Oidc, OidcError, Person};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::{rate_limit::AddressRateLimit, state::SignInRequest};
@@ -29,7 +28,6 @@ use crate::{
     context::ServerContext,
     sealed_text::{KeyPurpose, TextKeyCache},
     service::{ServiceError, Session},
-    status::reports::lock,
 };
 
 /// The components that all sign-ins on one server share.
@@ -75,7 +73,7 @@ pub fn list_methods(server: &ServerContext) -> OidcMethods {
 fn admit(session: &dyn Session) -> Result<(), ServiceError> {
     session.trail().set_actor(Actor::Unknown);
 
-    let mut rate_limit = lock(&session.server().sign_in.rate_limit);
+    let mut rate_limit = session.server().sign_in.rate_limit.lock();
     if rate_limit.try_admit(session.trail().source.address, Instant::now()) { Ok(()) } else { Err(ServiceError::Busy) }
 }
 

@@ -20,7 +20,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, transport::Channel};
 
-use super::{datacenter_report, lock};
+use super::datacenter_report;
 use crate::{
     context::ServerContext,
     federation::{handback::hand_back, switchover::reattach_if_primary_moved, wan::WanChannels},
@@ -65,7 +65,7 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
     }
 
     // Dropping the channels closes the connections to the other servers.
-    lock(&context.reports().peers).clear();
+    context.reports().peers.lock().clear();
 }
 
 /// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future
@@ -73,7 +73,7 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
 pub async fn poll_peers(context: &ServerContext) {
     let applied = context.replica.state();
     let peers = &context.reports().peers;
-    lock(peers).retain(|node, _| applied.state.cluster().member(*node).is_some());
+    peers.lock().retain(|node, _| applied.state.cluster().member(*node).is_some());
 
     let others = applied.state.cluster().members().filter(|member| member.node != context.identity.node);
     let polls = others.map(|member| async move {
@@ -85,7 +85,7 @@ pub async fn poll_peers(context: &ServerContext) {
             Err(error) => {
                 let error = format_chain(&error);
                 log::debug!(server = %member.name, error, "cannot fetch a peer server's status report");
-                lock(peers).remove(&member.node);
+                peers.lock().remove(&member.node);
             }
         }
     });
@@ -104,7 +104,7 @@ async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, Repo
 
 /// Returns the open channel to another server of this datacenter, or a new one.
 pub(crate) async fn channel_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
-    let open = lock(&context.reports().peers).get(&member.node).map(|(channel, _)| channel.clone());
+    let open = context.reports().peers.lock().get(&member.node).map(|(channel, _)| channel.clone());
     match open {
         Some(channel) => Ok(channel),
         None => connect_to(context, member).await,
@@ -136,7 +136,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
         let applied = context.replica.state();
         let state = &applied.state;
         let Some(primary) = state.cluster().primary().and_then(|name| state.federation().datacenter(name)) else {
-            *lock(&context.reports().removal) = None;
+            *context.reports().removal.lock() = None;
             wait_for_progress(context, state).await;
             continue;
         };
@@ -145,7 +145,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
         let is_exchanged = is_leader && exchange(context, channels, state, primary).await;
         let is_removed =
             !is_exchanged && has_lost_contact(context, state, primary) && channels.is_unknown_to(primary).await;
-        *lock(&context.reports().removal) = is_removed.then(|| removal_problem(context, primary));
+        *context.reports().removal.lock() = is_removed.then(|| removal_problem(context, primary));
 
         sleep(INTERVAL_MIN).await;
         wait_for_progress(context, state).await;

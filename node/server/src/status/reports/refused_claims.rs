@@ -1,6 +1,6 @@
 //! Remembers refused promotion claims, in the datacenter that refuses them and in the one that sends them.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{
     State,
@@ -9,9 +9,8 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::log;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use super::lock;
 
 /// How long a refusal is reported. A promoted datacenter repeats its claim about every 10 s, or more often.
 const REFUSAL_TTL: Duration = Duration::from_secs(60);
@@ -30,7 +29,7 @@ impl RefusedClaims {
     pub fn record_received(&self, state: &State, datacenter: &Name, refusal: ClaimRefusal) {
         let Some(member) = state.federation().datacenter(datacenter) else { return };
 
-        let mut received = lock(&self.received);
+        let mut received = self.received.lock();
         received.retain(|_, refused_at| refused_at.elapsed() < REFUSAL_TTL);
         if received.insert((datacenter.clone(), member.created), Instant::now()).is_none() {
             log::error!(%datacenter, reason = %refusal, "refused another datacenter's claim to be the primary");
@@ -39,12 +38,12 @@ impl RefusedClaims {
 
     /// Records that a former primary has refused this datacenter's claim.
     pub(crate) fn record_sent(&self, former_primary: &LostServers) {
-        *lock(&self.sent) = Some((former_primary.clone(), Instant::now()));
+        *self.sent.lock() = Some((former_primary.clone(), Instant::now()));
     }
 
     /// Forgets the refusal of a former primary that has now accepted this datacenter's claim.
     pub(crate) fn clear_sent(&self, former_primary: &LostServers) {
-        lock(&self.sent).take_if(|(refuser, _)| refuser == former_primary);
+        self.sent.lock().take_if(|(refuser, _)| refuser == former_primary);
     }
 
     pub(super) fn problem(&self, state: &State) -> Option<String> {
@@ -56,7 +55,7 @@ impl RefusedClaims {
     }
 
     fn sent_problem(&self, state: &State) -> Option<String> {
-        let (lost, refused_at) = lock(&self.sent).clone()?;
+        let (lost, refused_at) = self.sent.lock().clone()?;
         let LostServers::Primary(name, _) = &lost else { return None };
         if refused_at.elapsed() >= REFUSAL_TTL || state.federation().has_rejoined(&lost) {
             return None;
@@ -70,7 +69,7 @@ impl RefusedClaims {
     }
 
     fn received_problem(&self, state: &State) -> Option<String> {
-        let received = lock(&self.received);
+        let received = self.received.lock();
 
         state.federation().datacenters().find_map(|member| {
             let name = &member.name;

@@ -7,7 +7,7 @@ use carrack_base::{
 };
 use carrack_proto::server::ReportResponse;
 
-use super::{key_encryption, lock, own_key_exposure, server_report};
+use super::{key_encryption, own_key_exposure, server_report};
 use crate::context::ServerContext;
 
 type ReportField = fn(&mut ReportResponse) -> &mut Option<String>;
@@ -81,7 +81,7 @@ impl<'a> ServerProblems<'a> {
 
     /// Returns one message for each selected server whose report has `field` set.
     fn reported(&mut self, field: ReportField, is_selected: impl Fn(&Member) -> bool) -> Vec<String> {
-        let mut peers = lock(&self.context.reports().peers);
+        let mut peers = self.context.reports().peers.lock();
         let mut messages = Vec::new();
 
         for member in self.state.cluster().members().filter(|member| is_selected(member)) {

@@ -1,8 +1,8 @@
 //! The problems of workers that start and stop at run time. A problem disappears with its worker.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
-use super::lock;
+use parking_lot::Mutex;
 
 #[derive(Default)]
 pub struct WorkerProblems(Mutex<Vec<Weak<WorkerProblem>>>);
@@ -13,7 +13,7 @@ pub struct WorkerProblem(Mutex<Option<String>>);
 
 impl WorkerProblems {
     pub fn register(&self) -> Arc<WorkerProblem> {
-        let mut workers = lock(&self.0);
+        let mut workers = self.0.lock();
         let problem = Arc::default();
         workers.retain(|worker| worker.strong_count() > 0);
         workers.push(Arc::downgrade(&problem));
@@ -22,13 +22,13 @@ impl WorkerProblems {
 
     /// Returns the problem of the oldest failing worker. Workers usually fail for the same cause.
     pub(super) fn first(&self) -> Option<String> {
-        lock(&self.0).iter().filter_map(Weak::upgrade).find_map(|worker| lock(&worker.0).clone())
+        self.0.lock().iter().filter_map(Weak::upgrade).find_map(|worker| worker.0.lock().clone())
     }
 }
 
 impl WorkerProblem {
     /// Replaces the problem, and returns the previous one.
     pub fn replace(&self, problem: Option<String>) -> Option<String> {
-        std::mem::replace(&mut lock(&self.0), problem)
+        std::mem::replace(&mut self.0.lock(), problem)
     }
 }

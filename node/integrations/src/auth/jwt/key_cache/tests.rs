@@ -161,5 +161,5 @@ async fn the_cache_is_bounded() {
     for index in 0..=ENDPOINTS_MAX {
         fixture.cache.state_of(&fixture.endpoint(&index.to_string()));
     }
-    assert_eq!(fixture.cache.entries.lock().unwrap().len(), ENDPOINTS_MAX);
+    assert_eq!(fixture.cache.entries.lock().len(), ENDPOINTS_MAX);
 }
