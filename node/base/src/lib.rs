@@ -7,7 +7,7 @@
 //!
 //! The agent and `carrack leaf get --renew` share [`leaf_files`], [`crl_subscriptions`] and [`loaded_trust`], which
 //! deliver certificates and CRLs to other programs. Untrusted input is parsed by [`input_file`], [`json_body`], [`jwt`]
-//! and [`expression`].
+//! and [`expression`]. [`limits`] keeps one tenant from exhausting a shared resource.
 
 pub mod address;
 pub mod cgroup;
@@ -26,6 +26,7 @@ pub mod json_body;
 pub mod jwt;
 pub mod keys;
 pub mod leaf_files;
+pub mod limits;
 pub mod loaded_trust;
 pub mod local_sockets;
 pub mod log;

@@ -8,6 +8,5 @@ pub mod jwt_keys;
 pub mod linkerd_identity;
 pub mod listener_leaf;
 pub mod local_leaf_source;
-pub mod rate_limit;
 pub mod renewal_loops;
 pub mod service;

@@ -1,25 +1,23 @@
 //! A concurrency limit in which each namespace and each service has its own queue, so a tenant's backlog cannot starve
 //! other tenants.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-};
+use std::sync::Arc;
 
 use carrack_authority::spiffe::Name;
-use parking_lot::Mutex;
+use carrack_base::limits::{KeyedSemaphore, KeyedSemaphorePermit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(super) struct FairLimit {
     total: Arc<Semaphore>,
-    namespaces: Shares,
-    services: Shares,
+    namespaces: KeyedSemaphore<Name>,
+    services: KeyedSemaphore<Name>,
 }
 
 /// Dropping a permit releases it.
 #[must_use]
 pub(super) struct Permit {
-    _parts: Vec<OwnedSemaphorePermit>,
+    _total: OwnedSemaphorePermit,
+    _shares: Vec<KeyedSemaphorePermit<Name>>,
 }
 
 impl FairLimit {
@@ -27,8 +25,8 @@ impl FairLimit {
     pub(super) fn new(total: usize) -> Self {
         Self {
             total: Arc::new(Semaphore::new(total)),
-            namespaces: Shares::new((total * 3).div_ceil(4)),
-            services: Shares::new(total.div_ceil(4)),
+            namespaces: KeyedSemaphore::new((total * 3).div_ceil(4)),
+            services: KeyedSemaphore::new(total.div_ceil(4)),
         }
     }
 
@@ -37,42 +35,18 @@ impl FairLimit {
     }
 
     pub(super) async fn acquire(&self, service: &Name) -> Permit {
-        let of_service = acquire(self.services.semaphore(service)).await;
-        let of_namespace = acquire(self.namespaces.semaphore(&service.to_namespace())).await;
-        Permit { _parts: vec![acquire(self.total.clone()).await, of_namespace, of_service] }
+        let of_service = self.services.acquire(service.clone()).await;
+        let of_namespace = self.namespaces.acquire(service.to_namespace()).await;
+        Permit { _total: self.acquire_total().await, _shares: vec![of_namespace, of_service] }
     }
 
     /// Acquires a permit for work that belongs to no tenant.
     pub(super) async fn acquire_for_agent(&self) -> Permit {
-        Permit { _parts: vec![acquire(self.total.clone()).await] }
-    }
-}
-
-async fn acquire(semaphore: Arc<Semaphore>) -> OwnedSemaphorePermit {
-    semaphore.acquire_owned().await.expect("the semaphore is never closed")
-}
-
-/// One semaphore for each name that holds a permit or waits for one.
-struct Shares {
-    permits: usize,
-    semaphores: Mutex<BTreeMap<Name, Weak<Semaphore>>>,
-}
-
-impl Shares {
-    fn new(permits: usize) -> Self {
-        Self { permits, semaphores: Mutex::default() }
+        Permit { _total: self.acquire_total().await, _shares: Vec::new() }
     }
 
-    fn semaphore(&self, name: &Name) -> Arc<Semaphore> {
-        let mut semaphores = self.semaphores.lock();
-        if let Some(semaphore) = semaphores.get(name).and_then(Weak::upgrade) {
-            return semaphore;
-        }
-
-        let semaphore = Arc::new(Semaphore::new(self.permits));
-        semaphores.retain(|_, other| other.strong_count() > 0);
-        semaphores.insert(name.clone(), Arc::downgrade(&semaphore));
-        semaphore
+    async fn acquire_total(&self) -> OwnedSemaphorePermit {
+        self.total.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 }
 

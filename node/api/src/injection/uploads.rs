@@ -3,23 +3,15 @@
 //!
 //! The review of a typical pod is within the body limit of every other route, and never waits for another client.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{net::IpAddr, time::Duration};
 
 use axum::{
     body::{Bytes, HttpBody},
     extract::Request,
 };
+use carrack_base::limits::KeyedSemaphore;
 use carrack_inject::admission::REVIEW_BYTES_MAX;
-use parking_lot::Mutex;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, timeout, timeout_at},
-};
+use tokio::{sync::Semaphore, time::timeout};
 
 use crate::http::{
     error::{HttpError, RETRY_AFTER},
@@ -36,13 +28,16 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Admits large uploads in their order of arrival. The listener's connection limit bounds the queues and the addresses.
 pub(super) struct UploadLimiter {
-    shared: Arc<Semaphore>,
-    by_address: Mutex<BTreeMap<IpAddr, Weak<Semaphore>>>,
+    shared: Semaphore,
+    by_address: KeyedSemaphore<IpAddr>,
 }
 
 impl Default for UploadLimiter {
     fn default() -> Self {
-        Self { shared: Arc::new(Semaphore::new(LARGE_UPLOADS_MAX)), by_address: Mutex::default() }
+        Self {
+            shared: Semaphore::new(LARGE_UPLOADS_MAX),
+            by_address: KeyedSemaphore::new(LARGE_UPLOADS_PER_ADDRESS_MAX),
+        }
     }
 }
 
@@ -55,37 +50,24 @@ impl UploadLimiter {
         }
 
         // In this order, a client has only one request in the shared queue.
-        let deadline = Instant::now() + QUEUE_TIMEOUT;
-        let _address_permit = acquire(self.semaphore_for(client), deadline).await?;
-        let _shared_permit = acquire(self.shared.clone(), deadline).await?;
+        let admission = async {
+            let of_address = self.by_address.acquire(client).await;
+            let shared = self.shared.acquire().await.expect("the semaphore is never closed");
+            (shared, of_address)
+        };
+        let _permits =
+            timeout(QUEUE_TIMEOUT, admission).await.map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
 
         let upload = body::read(body, &parts.headers, REVIEW_BYTES_MAX);
         timeout(UPLOAD_TIMEOUT, upload).await.map_err(|_| HttpError::BodyTimeout(UPLOAD_TIMEOUT))?
     }
-
-    fn semaphore_for(&self, client: IpAddr) -> Arc<Semaphore> {
-        let mut by_address = self.by_address.lock();
-        if let Some(semaphore) = by_address.get(&client).and_then(Weak::upgrade) {
-            return semaphore;
-        }
-
-        by_address.retain(|_, semaphore| semaphore.strong_count() > 0);
-
-        let semaphore = Arc::new(Semaphore::new(LARGE_UPLOADS_PER_ADDRESS_MAX));
-        by_address.insert(client, Arc::downgrade(&semaphore));
-        semaphore
-    }
-}
-
-async fn acquire(semaphore: Arc<Semaphore>, deadline: Instant) -> Result<OwnedSemaphorePermit, HttpError> {
-    let permit = timeout_at(deadline, semaphore.acquire_owned()).await;
-    permit.ok().and_then(Result::ok).ok_or(HttpError::RateLimited { retry_after: RETRY_AFTER })
 }
 
 #[cfg(test)]
 mod tests {
     use axum::body::Body;
     use futures::{future::join_all, stream};
+    use tokio::time::Instant;
 
     use super::*;
 

@@ -126,12 +126,12 @@ pub(super) fn authorized_services(permissions: &TokenPermissions) -> Vec<Name> {
 pub(super) struct Identities {
     pub(super) api_state: Arc<AgentApiState>,
     pub(super) callers: Callers,
-    pub(super) catalog_watches: Arc<WatchCounts>,
+    pub(super) catalog_watches: WatchCounts,
 }
 
 impl Identities {
     pub(super) fn new(api_state: Arc<AgentApiState>, callers: Callers) -> Self {
-        Self { api_state, callers, catalog_watches: Arc::default() }
+        Self { api_state, callers, catalog_watches: WatchCounts::default() }
     }
 
     /// Returns the trust bundle, waiting until a server has sent it since this agent started.

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{State, federation::DATACENTERS_MAX, spiffe::Name, x509::ServerId};
-use carrack_server::issuance::rate_limit::CsrRateLimiter;
+use carrack_base::limits::RateLimiter;
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
@@ -43,12 +43,12 @@ pub struct DatacenterQuota {
     streams: Arc<Semaphore>,
     signatures: Semaphore,
     calls: Semaphore,
-    signing: CsrRateLimiter,
-    announcing: CsrRateLimiter,
-    rotation_progress: CsrRateLimiter,
-    reporting: CsrRateLimiter,
-    revoking: CsrRateLimiter,
-    crls: CsrRateLimiter,
+    signing: RateLimiter,
+    announcing: RateLimiter,
+    rotation_progress: RateLimiter,
+    reporting: RateLimiter,
+    revoking: RateLimiter,
+    crls: RateLimiter,
 }
 
 impl Default for DatacenterQuota {
@@ -57,12 +57,12 @@ impl Default for DatacenterQuota {
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             signatures: Semaphore::new(SIGNATURES_MAX),
             calls: Semaphore::new(CALLS_MAX),
-            signing: CsrRateLimiter::default(),
-            announcing: CsrRateLimiter::default(),
-            rotation_progress: CsrRateLimiter::default(),
-            reporting: CsrRateLimiter::default(),
-            revoking: CsrRateLimiter::default(),
-            crls: CsrRateLimiter::default(),
+            signing: RateLimiter::default(),
+            announcing: RateLimiter::default(),
+            rotation_progress: RateLimiter::default(),
+            reporting: RateLimiter::default(),
+            revoking: RateLimiter::default(),
+            crls: RateLimiter::default(),
         }
     }
 }
@@ -82,7 +82,7 @@ impl DatacenterQuota {
 
     /// Applies the rate limit for signing requests, and acquires a permit for one.
     pub(crate) fn try_acquire_signature(&self) -> Result<SemaphorePermit<'_>, Status> {
-        let admitted = self.signing.try_acquire(SIGNATURES_PER_SECOND, 1, Instant::now());
+        let admitted = self.signing.try_acquire(SIGNATURES_PER_SECOND, Instant::now());
         admitted.map_err(|_| too_many("signing requests"))?;
         self.signatures.try_acquire().map_err(|_| too_many("signing requests"))
     }
@@ -94,28 +94,28 @@ impl DatacenterQuota {
 
     /// Applies the rate limit for address announcements.
     pub(crate) fn admit_announcement(&self) -> Result<(), Status> {
-        let admitted = self.announcing.try_acquire(ANNOUNCEMENTS_PER_SECOND, 1, Instant::now());
+        let admitted = self.announcing.try_acquire(ANNOUNCEMENTS_PER_SECOND, Instant::now());
         admitted.map_err(|_| too_many("announcements"))
     }
 
     /// Applies the rate limit for status reports.
     pub(crate) fn admit_report(&self) -> Result<(), Status> {
-        self.reporting.try_acquire(REPORTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("reports"))
+        self.reporting.try_acquire(REPORTS_PER_SECOND, Instant::now()).map_err(|_| too_many("reports"))
     }
 
     /// Applies the rate limit for forwarded revocations.
     pub(crate) fn admit_revocations(&self) -> Result<(), Status> {
-        let admitted = self.revoking.try_acquire(REVOCATION_BATCHES_PER_SECOND, 1, Instant::now());
+        let admitted = self.revoking.try_acquire(REVOCATION_BATCHES_PER_SECOND, Instant::now());
         admitted.map_err(|_| too_many("forwarded revocations"))
     }
 
     pub(crate) fn admit_crl_request(&self) -> Result<(), Status> {
-        self.crls.try_acquire(CRL_REQUESTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("requests for CRLs"))
+        self.crls.try_acquire(CRL_REQUESTS_PER_SECOND, Instant::now()).map_err(|_| too_many("requests for CRLs"))
     }
 
     /// Applies the rate limit for rotation progress reports.
     pub(crate) fn admit_rotation_progress(&self) -> Result<(), Status> {
-        let admitted = self.rotation_progress.try_acquire(PROGRESS_REPORTS_PER_SECOND, 1, Instant::now());
+        let admitted = self.rotation_progress.try_acquire(PROGRESS_REPORTS_PER_SECOND, Instant::now());
         admitted.map_err(|_| too_many("rotation progress reports"))
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt, io,
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::{sync::Notify, time::Instant};
 
 use super::acceptor::ConnectionLimits;
-use crate::open_files::FdQuota;
+use crate::{limits::client_key, open_files::FdQuota};
 
 /// Minimum interval between warnings that a listener is full.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -290,15 +290,6 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.connections.release(&self.slot);
-    }
-}
-
-/// Maps an address to the key for per-client limits: an IPv4 address, or an IPv6 /64 network, which is the usual
-/// allocation for one host.
-fn client_key(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),
-        address => address,
     }
 }
 

@@ -1,10 +1,10 @@
 //! Limits how much of one server's resource pod agents can hold at a time. A pod cannot exhaust its Kubernetes
 //! namespace's share, a namespace cannot exhaust that of all pods, and the rest stays available to the hosts' agents.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use carrack_authority::cluster::agent::ProvenPod;
-use parking_lot::Mutex;
+use carrack_base::limits::{CounterPermit, KeyedCounter, LimitReached};
 
 #[derive(Clone, Copy)]
 pub struct PodLimits {
@@ -18,13 +18,12 @@ pub struct PodLimits {
 /// The pod agents' current use of one resource.
 pub struct PodQuota {
     limits: PodLimits,
-    usage: Arc<Mutex<BTreeMap<QuotaScope, usize>>>,
+    usage: KeyedCounter<QuotaScope>,
 }
 
 /// One unit of a [`PodQuota`], which is returned on drop.
 pub struct PodPermit {
-    pod: Arc<ProvenPod>,
-    usage: Arc<Mutex<BTreeMap<QuotaScope, usize>>>,
+    _permit: CounterPermit<QuotaScope>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,41 +43,22 @@ enum QuotaScope {
 
 impl PodQuota {
     pub fn new(limits: PodLimits) -> Self {
-        Self { limits, usage: Arc::default() }
+        Self { limits, usage: KeyedCounter::default() }
     }
 
     /// Takes one unit for the agent of `pod`. An agent without a pod needs no permit.
     pub fn try_acquire(&self, pod: Option<&Arc<ProvenPod>>) -> Result<Option<PodPermit>, PodQuotaExceeded> {
         let Some(pod) = pod else { return Ok(None) };
         let PodLimits { resource, per_pod, per_namespace, total } = self.limits;
-        let scopes = scopes_of(pod);
 
-        let mut usage = self.usage.lock();
-        for (scope, limit) in scopes.iter().zip([per_pod, per_namespace, total]) {
-            if usage.get(scope).copied().unwrap_or_default() >= limit {
-                return Err(PodQuotaExceeded { resource, scope: scope.clone(), limit });
-            }
-        }
-
-        for scope in scopes {
-            *usage.entry(scope).or_default() += 1;
-        }
-        Ok(Some(PodPermit { pod: pod.clone(), usage: self.usage.clone() }))
-    }
-}
-
-fn scopes_of(pod: &ProvenPod) -> [QuotaScope; 3] {
-    [QuotaScope::Pod { uid: pod.uid.clone() }, QuotaScope::Namespace(pod.namespace.clone()), QuotaScope::AllPods]
-}
-
-impl Drop for PodPermit {
-    fn drop(&mut self) {
-        let mut usage = self.usage.lock();
-
-        for scope in scopes_of(&self.pod) {
-            if let Some(count) = usage.remove(&scope).filter(|count| *count > 1) {
-                usage.insert(scope, count - 1);
-            }
+        let limits = [
+            (QuotaScope::Pod { uid: pod.uid.clone() }, per_pod),
+            (QuotaScope::Namespace(pod.namespace.clone()), per_namespace),
+            (QuotaScope::AllPods, total),
+        ];
+        match self.usage.try_acquire(&limits) {
+            Ok(permit) => Ok(Some(PodPermit { _permit: permit })),
+            Err(LimitReached { key, limit }) => Err(PodQuotaExceeded { resource, scope: key, limit }),
         }
     }
 }
@@ -121,6 +101,6 @@ mod tests {
         assert!(quota.try_acquire(None).is_ok());
 
         drop(results);
-        assert!(quota.usage.lock().is_empty());
+        assert!(quota.usage.is_empty());
     }
 }

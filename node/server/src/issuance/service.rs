@@ -43,6 +43,7 @@ use carrack_base::{
         secret::SecretKey,
         serial::random_serial,
     },
+    limits::RateLimiter,
     telemetry::{labels::IssuanceOutcome, metrics::Metrics},
 };
 use carrack_ports::Entropy;
@@ -54,7 +55,7 @@ use tokio::{
 
 pub use self::signing::LeafSubject;
 use self::signing::{SignedLeaf, sign_leaf};
-use super::{rate_limit::CsrRateLimiter, renewal_loops::RenewalLimit};
+use super::renewal_loops::RenewalLimit;
 use crate::{cluster::clock_problems, reconciler::StepError, service::login::node_pods::served_pod};
 
 /// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
@@ -168,7 +169,8 @@ pub struct IssuanceService {
     pub pool: SigningPool,
     entropy: Arc<dyn Entropy>,
     metrics: Arc<Metrics>,
-    rate_limiter: CsrRateLimiter,
+    /// Enforces this server's share of `CSRMaxPerSecond`, before a CSR is parsed.
+    rate_limiter: RateLimiter,
     in_flight: AtomicUsize,
     active: ArcSwapOption<ActiveIssuer>,
     /// Notifies requests that wait for the next issuer.
@@ -189,7 +191,7 @@ impl IssuanceService {
         token_staleness_max: Option<Duration>,
         halt_staleness_max: Option<Duration>,
     ) -> Self {
-        let rate_limiter = CsrRateLimiter::default();
+        let rate_limiter = RateLimiter::default();
         let in_flight = AtomicUsize::new(0);
         Self {
             node,
@@ -364,13 +366,15 @@ impl IssuanceService {
     fn admit(&self, state: &State) -> Result<IssuancePermit<'_>, IssueError> {
         let config = &state.roots().ca_config().config;
         let servers = u32::try_from(state.cluster().members().count()).unwrap_or(u32::MAX).max(1);
-        self.rate_limiter.try_acquire(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
-            let reason = format!(
-                "this datacenter's signing rate limit (CSRMaxPerSecond) is {} per second",
-                config.csr_max_per_second
-            );
-            IssueError::RateLimited { reason, retry_after }
-        })?;
+        self.rate_limiter.try_acquire_share(config.csr_max_per_second, servers, Instant::now()).map_err(
+            |retry_after| {
+                let reason = format!(
+                    "this datacenter's signing rate limit (CSRMaxPerSecond) is {} per second",
+                    config.csr_max_per_second
+                );
+                IssueError::RateLimited { reason, retry_after }
+            },
+        )?;
 
         let configured = usize::try_from(config.csr_max_concurrent).unwrap_or(usize::MAX);
         let limit = if configured == 0 { IN_FLIGHT_MAX } else { configured.min(IN_FLIGHT_MAX) };

@@ -3,12 +3,12 @@
 //! Reads run one at a time, in short slices. A read first queues behind the reads of its own token, and then behind
 //! those of its token's namespace. One tenant therefore has only a few places in the shared queue.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use carrack_authority::access::acl::AccessorId;
-use parking_lot::Mutex;
+use carrack_base::limits::{KeyedSemaphore, KeyedSemaphorePermit};
 use tokio::{
-    sync::{self, OwnedSemaphorePermit, Semaphore},
+    sync::{Mutex, MutexGuard},
     task::yield_now,
     time::{Instant, sleep_until, timeout},
 };
@@ -31,20 +31,18 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 /// One server's budget for reads of the catalog.
 pub(crate) struct ReadBudget {
     /// The time by which the budget will have covered all past slices. The running read holds the lock.
-    repaid_at: sync::Mutex<Instant>,
-    /// The queues that contain a waiting or active read.
-    queues: Mutex<BTreeMap<Tenant, Arc<Semaphore>>>,
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Tenant {
-    Token(AccessorId),
-    Namespace(String),
+    repaid_at: Mutex<Instant>,
+    tokens: KeyedSemaphore<AccessorId>,
+    namespaces: KeyedSemaphore<String>,
 }
 
 impl Default for ReadBudget {
     fn default() -> Self {
-        Self { repaid_at: sync::Mutex::new(Instant::now()), queues: Mutex::default() }
+        Self {
+            repaid_at: Mutex::new(Instant::now()),
+            tokens: KeyedSemaphore::new(ACTIVE_PER_TOKEN_MAX),
+            namespaces: KeyedSemaphore::new(ACTIVE_PER_NAMESPACE_MAX),
+        }
     }
 }
 
@@ -52,21 +50,12 @@ impl ReadBudget {
     /// Waits until a read may run. Its holder must await nothing except [`ReadPermit::pace`].
     pub(super) async fn acquire(&self, namespace: &str, token: AccessorId) -> Result<ReadPermit<'_>, HttpError> {
         let admission = async {
-            let of_token = self.enqueue(Tenant::Token(token), ACTIVE_PER_TOKEN_MAX).await;
-            let of_namespace = self.enqueue(Tenant::Namespace(namespace.into()), ACTIVE_PER_NAMESPACE_MAX).await;
+            let of_token = self.tokens.acquire(token).await;
+            let of_namespace = self.namespaces.acquire(namespace.into()).await;
             let slice = self.next_slice().await;
-            ReadPermit { budget: self, slice: Some(slice), _entries: [of_token, of_namespace] }
+            ReadPermit { budget: self, slice: Some(slice), _permits: (of_token, of_namespace) }
         };
         timeout(QUEUE_TIMEOUT, admission).await.map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
-    }
-
-    async fn enqueue(&self, tenant: Tenant, active_max: usize) -> QueueEntry<'_> {
-        // The entry is created first, so that it also cleans up after a cancelled wait.
-        let mut entry = QueueEntry { budget: self, tenant: tenant.clone(), permit: None };
-        let queue = self.queues.lock().entry(tenant).or_insert_with(|| Arc::new(Semaphore::new(active_max))).clone();
-
-        entry.permit = Some(queue.acquire_owned().await.expect("the semaphore is never closed"));
-        entry
     }
 
     async fn next_slice(&self) -> Slice<'_> {
@@ -82,7 +71,7 @@ impl ReadBudget {
 pub(super) struct ReadPermit<'a> {
     budget: &'a ReadBudget,
     slice: Option<Slice<'a>>,
-    _entries: [QueueEntry<'a>; 2],
+    _permits: (KeyedSemaphorePermit<AccessorId>, KeyedSemaphorePermit<String>),
 }
 
 impl ReadPermit<'_> {
@@ -98,7 +87,7 @@ impl ReadPermit<'_> {
 
 /// A period in which one read runs. Dropping it charges the budget.
 struct Slice<'a> {
-    repaid_at: sync::MutexGuard<'a, Instant>,
+    repaid_at: MutexGuard<'a, Instant>,
     started_at: Instant,
 }
 
@@ -106,24 +95,6 @@ impl Drop for Slice<'_> {
     fn drop(&mut self) {
         let used = self.started_at.elapsed().min(SLICE_CHARGE_MAX);
         *self.repaid_at = self.started_at.max(*self.repaid_at) + used * CORE_SHARE_DIVISOR;
-    }
-}
-
-/// A read in a tenant's queue. Dropping the last entry deletes the queue.
-struct QueueEntry<'a> {
-    budget: &'a ReadBudget,
-    tenant: Tenant,
-    permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Drop for QueueEntry<'_> {
-    fn drop(&mut self) {
-        drop(self.permit.take());
-
-        let mut queues = self.budget.queues.lock();
-        if queues.get(&self.tenant).is_some_and(|queue| Arc::strong_count(queue) == 1) {
-            queues.remove(&self.tenant);
-        }
     }
 }
 
@@ -159,7 +130,7 @@ mod tests {
 
         let work_before_last_slice = SLICE * (20 * 50 - 1);
         assert!(durations.into_iter().max().unwrap() + BURST_WINDOW >= work_before_last_slice * CORE_SHARE_DIVISOR);
-        assert!(budget.queues.lock().is_empty());
+        assert!(budget.tokens.is_empty() && budget.namespaces.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -185,6 +156,6 @@ mod tests {
         assert!(waiting.iter().all(|result| matches!(result, Err(HttpError::RateLimited { .. }))));
 
         drop(running);
-        assert!(budget.queues.lock().is_empty());
+        assert!(budget.tokens.is_empty() && budget.namespaces.is_empty());
     }
 }

@@ -1,11 +1,11 @@
 //! Limits the open catalog watches, so that no program or namespace can occupy all of the agent's catalog topics.
 
-use std::{collections::BTreeMap, sync::Arc};
-
 use carrack_agent::state_cache::CATALOG_TOPICS_MAX;
 use carrack_authority::spiffe::Name;
-use carrack_base::local_sockets::Caller;
-use parking_lot::Mutex;
+use carrack_base::{
+    limits::{CounterPermit, KeyedCounter, LimitReached},
+    local_sockets::Caller,
+};
 use tonic::Status;
 
 use crate::socket::connection::ConnectionOwner;
@@ -16,63 +16,35 @@ const WATCHES_PER_CALLER_MAX: usize = 5_120;
 const WATCHES_PER_NAMESPACE_MAX: usize = CATALOG_TOPICS_MAX / 4 * 3;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum WatchOwner {
+pub(super) enum WatchOwner {
     Caller(ConnectionOwner),
     Namespace(Name),
 }
 
-impl WatchOwner {
-    fn check_limit(&self, open_watches: usize) -> Result<(), Status> {
-        let (limit, scope) = match self {
-            Self::Caller(_) => (WATCHES_PER_CALLER_MAX, "Unix user or pod"),
-            Self::Namespace(_) => (WATCHES_PER_NAMESPACE_MAX, "namespace"),
-        };
-        if open_watches < limit {
-            return Ok(());
-        }
-
-        Err(Status::resource_exhausted(format!(
-            "the calling program's {scope} has reached its limit of {limit} service and query watches on this agent; \
-             remove upstreams, or move some proxies or gateways to another host"
-        )))
-    }
-}
-
 /// The number of open watches of each owner.
 #[derive(Default)]
-pub(in crate::socket) struct WatchCounts(Mutex<BTreeMap<WatchOwner, usize>>);
+pub(in crate::socket) struct WatchCounts(KeyedCounter<WatchOwner>);
 
 impl WatchCounts {
-    pub(super) fn try_acquire(self: &Arc<Self>, caller: &Caller, namespace: &Name) -> Result<WatchPermit, Status> {
-        let owners = [WatchOwner::Caller(caller.into()), WatchOwner::Namespace(namespace.clone())];
-        let mut counts = self.0.lock();
-        for owner in &owners {
-            owner.check_limit(counts.get(owner).copied().unwrap_or_default())?;
-        }
-
-        for owner in &owners {
-            *counts.entry(owner.clone()).or_default() += 1;
-        }
-        Ok(WatchPermit { counts: self.clone(), owners })
+    pub(super) fn try_acquire(&self, caller: &Caller, namespace: &Name) -> Result<CounterPermit<WatchOwner>, Status> {
+        let limits = [
+            (WatchOwner::Caller(caller.into()), WATCHES_PER_CALLER_MAX),
+            (WatchOwner::Namespace(namespace.clone()), WATCHES_PER_NAMESPACE_MAX),
+        ];
+        self.0.try_acquire(&limits).map_err(too_many_watches)
     }
 }
 
-pub(super) struct WatchPermit {
-    counts: Arc<WatchCounts>,
-    owners: [WatchOwner; 2],
-}
+fn too_many_watches(LimitReached { key, limit }: LimitReached<WatchOwner>) -> Status {
+    let scope = match key {
+        WatchOwner::Caller(_) => "Unix user or pod",
+        WatchOwner::Namespace(_) => "namespace",
+    };
 
-impl Drop for WatchPermit {
-    fn drop(&mut self) {
-        let mut counts = self.counts.lock();
-        for owner in &self.owners {
-            let Some(count) = counts.get_mut(owner) else { continue };
-            *count -= 1;
-            if *count == 0 {
-                counts.remove(owner);
-            }
-        }
-    }
+    Status::resource_exhausted(format!(
+        "the calling program's {scope} has reached its limit of {limit} service and query watches on this agent; \
+         remove upstreams, or move some proxies or gateways to another host"
+    ))
 }
 
 #[cfg(test)]
@@ -81,7 +53,7 @@ mod tests {
 
     #[test]
     fn watches_are_limited_per_caller_and_per_namespace() {
-        let counts = Arc::new(WatchCounts::default());
+        let counts = WatchCounts::default();
         let acquire = |uid, namespace| {
             counts.try_acquire(&Caller { uid, ..Caller::default() }, &Name::parse_namespace(namespace).unwrap()).ok()
         };
@@ -94,6 +66,6 @@ mod tests {
         assert!(acquire(2, "billing").is_some());
 
         drop(permits);
-        assert!(counts.lock().is_empty());
+        assert!(counts.0.is_empty());
     }
 }

@@ -1,11 +1,8 @@
 //! Limits the sign-in requests of each client address, because they need no token and cause requests to the provider.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv6Addr},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
+use carrack_base::limits::client_key;
 use tokio::time::Instant;
 
 const WINDOW: Duration = Duration::from_secs(1);
@@ -29,7 +26,7 @@ impl AddressRateLimit {
             self.requests.clear();
         }
 
-        let client = address.map(client_network);
+        let client = address.map(client_key);
         if self.requests.len() >= CLIENTS_MAX && !self.requests.contains_key(&client) {
             return true;
         }
@@ -37,14 +34,6 @@ impl AddressRateLimit {
         let count = self.requests.entry(client).or_default();
         *count = count.saturating_add(1);
         *count <= REQUESTS_PER_WINDOW_MAX
-    }
-}
-
-/// An IPv6 client usually controls a whole /64 network.
-fn client_network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(address) => address.into(),
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
     }
 }
 
