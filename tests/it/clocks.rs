@@ -86,7 +86,7 @@ async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLe
         ttl: None,
         dns_names: DnsNameSelection::All,
     };
-    Ok(server.context().issuance_service.issue(request).await?)
+    Ok(server.context().issuance.service.issue(request).await?)
 }
 
 fn assert_validity_period(issued: &RecordedLeaf, now: Timestamp) {
@@ -192,7 +192,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
     let token = token(server, 11, Duration::from_secs(600)).await?;
     // The server restarts with an outdated cluster time, so it activates its expired issuer. A background task
     // deactivates the issuer later.
-    until("the expired issuer is deactivated", || server.context().issuance_service.issuer().is_none()).await?;
+    until("the expired issuer is deactivated", || server.context().issuance.service.issuer().is_none()).await?;
     let refused = issue(server, &token).await.err().map(|error| error.to_string());
     assert!(
         refused.as_ref().is_some_and(|text| text.contains("which has expired: replace it with `carrack ca rotate`")),
@@ -207,7 +207,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
         until("an issuer under the active root", || {
             let state = replica.state().state.clone();
             let active = state.roots().mesh().active().map(|root| root.material.id);
-            let issuer = node.running().context().issuance_service.issuer();
+            let issuer = node.running().context().issuance.service.issuer();
             issuer.and_then(|id| state.issuance().issuer(&id).map(|issuer| issuer.root)) == active
         })
         .await?;

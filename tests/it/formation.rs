@@ -11,7 +11,7 @@ async fn three_servers_form_a_datacenter_in_which_each_issues() -> anyhow::Resul
     let datacenter = Datacenter::form(3).await?;
 
     for node in &datacenter.nodes {
-        assert!(node.running().context().issuance_service.issuer().is_some(), "{}", node.name);
+        assert!(node.running().context().issuance.service.issuer().is_some(), "{}", node.name);
     }
     Ok(())
 }

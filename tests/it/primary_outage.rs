@@ -43,7 +43,7 @@ async fn restart_on_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Result
 }
 
 fn all_have_issuers(datacenter: &Datacenter) -> bool {
-    datacenter.nodes.iter().all(|node| node.running().context().issuance_service.issuer().is_some())
+    datacenter.nodes.iter().all(|node| node.running().context().issuance.service.issuer().is_some())
 }
 
 /// Waits until the secondary's request to the primary for a new issuer has failed. Returns the status fields `Problems`
@@ -51,7 +51,7 @@ fn all_have_issuers(datacenter: &Datacenter) -> bool {
 async fn problems(datacenter: &Datacenter, client: &Http) -> anyhow::Result<(String, Value)> {
     let context = datacenter.nodes[0].running().context();
     until("an issuer request to the primary has failed", || {
-        context.secondary.borrow().as_ref().is_some_and(|view| !view.unsigned.is_empty())
+        context.federation.secondary.borrow().as_ref().is_some_and(|view| !view.unsigned.is_empty())
     })
     .await?;
 
@@ -65,13 +65,13 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
     let client = bootstrap_acls(&primary, &secondary).await?;
-    let issuer = secondary.nodes[0].running().context().issuance_service.issuer();
+    let issuer = secondary.nodes[0].running().context().issuance.service.issuer();
     primary.nodes[0].stop().await;
 
     // Day 300: the issuer is overdue for renewal, but still valid.
     restart_on_day(&mut secondary, 300).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
-    assert_eq!(secondary.nodes[0].running().context().issuance_service.issuer(), issuer);
+    assert_eq!(secondary.nodes[0].running().context().issuance.service.issuer(), issuer);
     let leaf = send(&client, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
 
@@ -126,7 +126,7 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
 
     let context = secondary.nodes[0].running().context();
     until("the issuer request is no longer reported as failed", || {
-        context.secondary.borrow().as_ref().is_some_and(|view| view.unsigned.is_empty())
+        context.federation.secondary.borrow().as_ref().is_some_and(|view| view.unsigned.is_empty())
     })
     .await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
@@ -277,14 +277,14 @@ async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted(
 async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> anyhow::Result<()> {
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
-    let issuer = secondary.nodes[0].running().context().issuance_service.issuer();
+    let issuer = secondary.nodes[0].running().context().issuance.service.issuer();
 
     // The renewal time is derived from the issuer's key, and lies between 45% and 55% of its one-year lifetime.
     restart_on_day(&mut primary, 160).await?;
     restart_on_day(&mut secondary, 160).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
     assert_eq!(
-        secondary.nodes[0].running().context().issuance_service.issuer(),
+        secondary.nodes[0].running().context().issuance.service.issuer(),
         issuer,
         "the issuer was renewed too early"
     );
@@ -293,13 +293,13 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
     restart_on_day(&mut secondary, 205).await?;
     let context = secondary.nodes[0].running().context();
     until("the secondary has a renewed issuer", || {
-        context.issuance_service.issuer().is_some_and(|renewed| Some(renewed) != issuer)
+        context.issuance.service.issuer().is_some_and(|renewed| Some(renewed) != issuer)
     })
     .await?;
 
     let state = context.replica.state().state.clone();
     let live = state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).map(|issuer| issuer.id);
-    assert_eq!(live.collect::<Vec<_>>(), context.issuance_service.issuer().into_iter().collect::<Vec<_>>());
+    assert_eq!(live.collect::<Vec<_>>(), context.issuance.service.issuer().into_iter().collect::<Vec<_>>());
     Ok(())
 }
 

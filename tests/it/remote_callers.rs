@@ -23,7 +23,8 @@ async fn call(from: &Datacenter, to: &str, path: &str, caller: AttestedCaller) -
         caller: Some(caller),
     };
 
-    let response = from.nodes[0].running().context().others.call(to, request, Duration::from_secs(60)).await;
+    let response =
+        from.nodes[0].running().context().federation.forwarder.call(to, request, Duration::from_secs(60)).await;
     Ok(response.map_err(|error| anyhow::anyhow!("{error:?}"))?.status.as_u16())
 }
 

@@ -212,7 +212,7 @@ impl Datacenter {
                     applied.state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
                 context.replica.status().leadership.membership.voters.len() == size
                     && live >= size
-                    && context.issuance_service.issuer().is_some()
+                    && context.issuance.service.issuer().is_some()
             })
         })
         .await

@@ -82,7 +82,7 @@ impl Reviewer {
         let settings = Settings { audiences: vec![self.audience.into()], ..settings };
 
         let name = &method.name;
-        let reviewed = match self.context.kubernetes.authenticate(name, &settings, token).await {
+        let reviewed = match self.context.login.kubernetes.authenticate(name, &settings, token).await {
             Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account, pod: proven.bound_pod }),
             Err(KubernetesError::TokenRejected(reason)) => {
                 self.audit_denial(address, Actor::Unknown, &reason);
@@ -127,7 +127,8 @@ impl Reviewer {
         let (holder, slot) = self.holder(reviewed);
         let issued = self
             .context
-            .issuance_service
+            .issuance
+            .service
             .issue(IssueRequest {
                 subject: LeafSubject::Csr(csr),
                 granted,

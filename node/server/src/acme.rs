@@ -83,7 +83,7 @@ pub fn mac_key(
 ) -> Result<Zeroizing<[u8; 32]>, Problem> {
     let key =
         state.access().acme().key().ok_or_else(|| Problem::unavailable("the key for ACME credentials is missing"))?;
-    let key = context.builtin.unseal_bytes(&key.sealed).map_err(|error| {
+    let key = context.builtin_provider.unseal_bytes(&key.sealed).map_err(|error| {
         let cause = format_chain(&error);
         Problem::unavailable(format!("cannot unseal the key for ACME credentials ({cause}); retry on another server"))
     })?;

@@ -12,3 +12,32 @@ pub mod pod_quota;
 pub mod shared_messages;
 pub mod topics;
 pub mod traffic;
+
+use std::sync::Arc;
+
+use carrack_base::telemetry::traffic::Traffic;
+use tokio::sync::watch;
+
+use self::{
+    connections::ConnectedAgents, overdue_agents::OverdueAgents, party_reports::PartyReports,
+    shared_messages::SharedMessages, topics::Topics,
+};
+use crate::catalog::InstanceReports;
+
+/// This server's agents, the messages that they receive, and their reports.
+pub struct AgentFeedContext {
+    /// The agents that have a stream open to this server.
+    pub agents: Arc<ConnectedAgents>,
+    /// The topics that individual agents subscribe to, in addition to the messages for all agents.
+    pub topics: Arc<Topics>,
+    /// The messages that this server streams to all agents.
+    pub shared_messages: watch::Receiver<Arc<SharedMessages>>,
+    /// The agents and programs that report their loaded roots to this server.
+    pub parties: PartyReports,
+    /// The agents that have stopped renewing their certificates.
+    pub overdue_agents: OverdueAgents,
+    /// The service-to-service traffic that agents have reported since traffic was last committed to the log.
+    pub traffic: Traffic,
+    /// The agents' changes to the service catalog that are waiting or were refused.
+    pub instance_reports: InstanceReports,
+}

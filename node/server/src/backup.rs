@@ -89,7 +89,7 @@ pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>,
         signer: root.material.certificate.clone(),
     };
 
-    let builtin = context.builtin.clone();
+    let builtin = context.builtin_provider.clone();
     let keys = context.keys.clone();
     let encode = move || {
         let signer = builtin.signer(&root).map_err(|error| BackupError::Save(error.into()))?;

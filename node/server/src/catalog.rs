@@ -129,8 +129,9 @@ fn compare_with(context: &ServerContext, state: &State, agent: &Agent, report: &
     }
 
     let node = &agent.node;
-    let check = StateCheck { state, node, now: context.now(), token_staleness_max: context.token_staleness_max };
-    let bytes_max = context.instance_reports.queue.turn_bytes();
+    let check =
+        StateCheck { state, node, now: context.now(), token_staleness_max: context.settings.token_staleness_max };
+    let bytes_max = context.agent_feed.instance_reports.queue.turn_bytes();
 
     let mut diff = Diff::new(state.catalog().on_node(node), report, &check, bytes_max);
     if state.cluster().pod_of_agent(node).is_some() {
@@ -157,9 +158,9 @@ pub async fn store_differences(
     agent: &Agent,
     ComparedReport { update, mut outcome }: ComparedReport,
 ) -> Result<ReportOutcome, ReportError> {
-    let queue = &context.instance_reports.queue;
+    let queue = &context.agent_feed.instance_reports.queue;
     let response_at =
-        update.as_ref().and_then(|update| context.instance_reports.flap_damping.schedule_response(update));
+        update.as_ref().and_then(|update| context.agent_feed.instance_reports.flap_damping.schedule_response(update));
 
     if let Some(update) = update {
         // The channel closes if the update is replaced, or is outdated before its turn.
@@ -179,7 +180,7 @@ pub async fn store_differences(
         queue.cancel(&agent.node);
     }
 
-    problems::record_outcome(context, agent, &outcome);
+    problems::record_outcome(&context.agent_feed, agent, &outcome);
 
     // The rest of an incomplete report can include registrations.
     if let Some(response_at) = response_at.filter(|_| !outcome.is_incomplete) {

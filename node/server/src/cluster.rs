@@ -14,3 +14,19 @@ pub(crate) mod peers;
 pub mod quorum_check;
 pub mod transport;
 pub mod trust_task;
+
+use std::sync::{Arc, atomic::AtomicBool};
+
+use self::{absent_servers::ServerPresence, discovery::PeerDiscovery, peer_health::PeerHealth};
+
+/// This server's view of the other servers of its datacenter.
+pub struct ClusterContext {
+    /// Address discovery: queries other servers for addresses and announces this server's own.
+    pub peer_discovery: Arc<PeerDiscovery>,
+    /// The servers that have been unreachable for some time. Tracked only while this server is the leader.
+    pub presence: Arc<ServerPresence>,
+    /// The results of this server's health probes of its peers.
+    pub peer_health: PeerHealth,
+    /// Whether this server has caught up with the leader since the process started.
+    pub has_caught_up: AtomicBool,
+}

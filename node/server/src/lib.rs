@@ -30,6 +30,7 @@ pub mod ports;
 pub mod reconciler;
 pub mod sealed_text;
 pub mod service;
+pub mod settings;
 pub mod status;
 
 pub use self::ports::ServerPorts;

@@ -111,7 +111,7 @@ impl TextKeyCache {
             return Ok(key.clone());
         }
 
-        let secret = context.builtin.derive_secret(root, self.purpose.derivation_label())?;
+        let secret = context.builtin_provider.derive_secret(root, self.purpose.derivation_label())?;
         let key = Arc::new(TextKey::new(&secret)?);
         *cached = Some((root.material.id, key.clone()));
         Ok(key)

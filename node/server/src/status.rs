@@ -33,16 +33,31 @@ use carrack_client::status::{
     ProblemEntry, RootSummary, StatusResponse, UpgradeStatus,
 };
 
-use self::replica::ReplicaSummary;
+use self::{replica::ReplicaSummary, reports::Reports};
 use crate::{
     cluster::quorum_check::name as server_name,
     context::ServerContext,
     leader::{publish_server_ca, reviewer_tokens, service_accounts},
+    monitoring::denial_history::DenialHistory,
+    reconciler::TaskErrors,
 };
 
 /// The background tasks for logins. Their errors are not reported as CA errors.
 const LOGIN_TASKS: [&str; 4] =
     [service_accounts::NAME, publish_server_ca::NAME, publish_server_ca::webhook::NAME, reviewer_tokens::NAME];
+
+/// The observations behind the status that are not part of the replicated state.
+#[derive(Default)]
+pub struct StatusContext {
+    /// The reports that other servers and datacenters have sent to this server.
+    pub reports: Reports,
+    /// The current error of each failing background task.
+    pub task_errors: TaskErrors,
+    /// The connections that this server's agents have denied recently.
+    pub denied_connections: DenialHistory,
+    /// The API requests that this server has denied recently.
+    pub denied_requests: DenialHistory,
+}
 
 pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
     let own = &context.identity;

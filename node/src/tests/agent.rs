@@ -34,8 +34,8 @@ async fn a_leaf_comes_with_its_key_and_chain_and_then_from_the_cache() {
     assert_eq!((chain.len(), &chain[0].uris[..]), (2, &[uri.to_owned()][..]));
     assert_eq!(leaf["SerialNumber"], chain[0].serial.to_string());
 
-    let key = datacenter.server.context().key_factory.import(leaf["PrivateKeyPEM"].as_str().unwrap()).unwrap();
-    let signer = datacenter.server.context().key_factory.signer(&key).unwrap();
+    let key = datacenter.server.context().issuance.key_factory.import(leaf["PrivateKeyPEM"].as_str().unwrap()).unwrap();
+    let signer = datacenter.server.context().issuance.key_factory.signer(&key).unwrap();
     assert_eq!(signer.public_key(), &chain[0].public_key);
 
     let again = datacenter.get(PATH).token(&secret).expect(200).await;

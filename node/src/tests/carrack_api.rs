@@ -21,8 +21,8 @@ fn csr(datacenter: &Datacenter, service: &str) -> String {
     let name = |text| Name::parse("name", text).unwrap();
     let id = SpiffeId::service(context.identity.trust_domain.clone(), name("dc1"), name(service));
 
-    let key = context.key_factory.generate(KeyKind::EcP256).unwrap();
-    let signer = context.key_factory.signer(&key).unwrap();
+    let key = context.issuance.key_factory.generate(KeyKind::EcP256).unwrap();
+    let signer = context.issuance.key_factory.signer(&key).unwrap();
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).unwrap();
     pem::encode(pem::CERTIFICATE_REQUEST, &csr)
 }

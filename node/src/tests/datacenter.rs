@@ -112,7 +112,7 @@ impl Datacenter {
 
         let api_state = ApiState::new(server.context().clone());
         let datacenter = Self { server, api_state, management: String::new(), directory };
-        datacenter.until(|datacenter| datacenter.server.context().issuance_service.issuer().is_some()).await;
+        datacenter.until(|datacenter| datacenter.server.context().issuance.service.issuer().is_some()).await;
         datacenter
     }
 
@@ -125,7 +125,7 @@ impl Datacenter {
     pub(super) async fn until(&self, condition: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while !condition(self) {
-            assert!(Instant::now() < deadline, "task errors: {:?}", self.server.context().task_errors.list());
+            assert!(Instant::now() < deadline, "task errors: {:?}", self.server.context().status.task_errors.list());
             sleep(Duration::from_millis(10)).await;
         }
     }

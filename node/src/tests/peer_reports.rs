@@ -104,7 +104,7 @@ fn problems_about_peer(datacenter: &Datacenter, report: ReportResponse) -> Vec<S
     let unrelated = list();
 
     let unused_channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-    context.reports().receive_from_peer(PEER, unused_channel, report);
+    context.status.reports.receive_from_peer(PEER, unused_channel, report);
 
     list().into_iter().filter(|problem| !unrelated.contains(problem)).collect()
 }

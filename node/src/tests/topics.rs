@@ -21,7 +21,7 @@ impl Datacenter {
     }
 
     fn follower(&self) -> Subscriptions {
-        self.server.context().topics.register_stream()
+        self.server.context().agent_feed.topics.register_stream()
     }
 }
 
@@ -68,7 +68,7 @@ async fn subscribers_share_a_topic_value_and_receive_only_its_changes() {
 #[tokio::test]
 async fn subscriptions_are_removed_when_the_token_is_deleted_or_the_stream_is_dropped() {
     let datacenter = Datacenter::begin().await;
-    let topics = datacenter.server.context().topics.clone();
+    let topics = datacenter.server.context().agent_feed.topics.clone();
     let (secret, accessor) = datacenter.service_token("web").await;
     let secret = secret_digest(&secret.parse().unwrap());
 

@@ -75,7 +75,7 @@ impl AfterInitialSetup {
 
         if let Some(accessor) = accessor {
             log::warn!(%accessor, "created the initial management token from acl.initial_management_token_file");
-            self.context.data.delete_bootstrap_files()?;
+            self.context.data_directory.delete_bootstrap_files()?;
         }
         Ok(Step::Acted)
     }

@@ -155,8 +155,9 @@ impl BoundListeners {
             tasks.spawn(serve_wan(context.clone(), wan, api_state.clone(), accepted, stopped.clone()));
         }
 
-        let meshes = context.kubernetes.meshes();
-        if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
+        let meshes = context.login.kubernetes.meshes();
+        if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.issuance.linkerd, &meshes.linkerd)
+        {
             let observer = mesh_ca::linkerd::handshake_observer(context, linkerd, mesh.clone());
             let acceptor = Acceptor::linkerd(linkerd.leaf.tls_identity.clone(), clock, observer, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
@@ -173,7 +174,7 @@ impl BoundListeners {
             tasks.spawn(serve_routes(service, Port::Istio, accepted, stopped.clone()));
         }
 
-        if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
+        if let (Some(listener), Some(leaf)) = (self.bundle, &context.federation.bundle_leaf) {
             let acceptor = Acceptor::public_with_tls12(Port::Bundle, leaf.tls_identity.clone(), clock, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             let router = http::router(&api_state, http::Listener::Bundle);

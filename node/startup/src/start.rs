@@ -7,10 +7,7 @@ use std::{
 };
 
 use carrack_api::wan::{WanParts, WanService};
-use carrack_authority::{
-    access::intention::{Action, DefaultPolicy},
-    cluster::member::Addresses,
-};
+use carrack_authority::cluster::member::Addresses;
 use carrack_base::{
     config::Config,
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
@@ -36,18 +33,20 @@ use carrack_raft::{
     ports::{AuditSink, ListenerProbe},
 };
 use carrack_server::{
-    agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
+    agent_feed::{AgentFeedContext, overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
     audit::{AuditLog, AuditPorts, objects},
     backup::Backups,
-    cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
+    cluster::{ClusterContext, discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
     context::{ServerContext, ServerIdentityInfo},
     enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
     federation::{
+        FederationContext,
         forwarding::WanForwarder,
         wan::{PrimaryWanClient, ProviderSigner, ReplicaLog, WanChannels},
     },
     https_certificate::HttpsCertificate,
     issuance::{
+        IssuanceContext,
         halt_timer::HaltTimer,
         jwt_keys::JwtKeys,
         linkerd_identity::LinkerdListener,
@@ -56,8 +55,9 @@ use carrack_server::{
     },
     key_encryption::KeyEncryption,
     ports::ServerPorts,
-    reconciler::TaskErrors,
-    service::login::oidc::SignInService,
+    service::login::{LoginContext, oidc::SignInService},
+    settings::Settings,
+    status::StatusContext,
 };
 use futures::future::FutureExt;
 use parking_lot::Mutex;
@@ -231,7 +231,7 @@ impl ServerBuilder {
         let discovery = Arc::new(self.peer_discovery(&opened));
         let channels = Arc::new(WanChannels::new(self.wan_dialer(&opened), discovery.clone()));
         let context = self.context(&opened, receivers, discovery, &channels);
-        context.replica.set_agent_registry(context.agents.clone());
+        context.replica.set_agent_registry(context.agent_feed.agents.clone());
 
         let mut tasks = ServerTasks::default();
         let log = self.log(&context);
@@ -318,7 +318,7 @@ impl ServerBuilder {
     /// Creates the adapter through which the federation reads and writes the Raft log.
     fn log(&self, context: &ServerContext) -> Arc<ReplicaLog> {
         let workers = self.ports.workers.clone();
-        Arc::new(ReplicaLog::new(context.replica.clone(), context.presence.clone(), workers))
+        Arc::new(ReplicaLog::new(context.replica.clone(), context.cluster.presence.clone(), workers))
     }
 
     /// Creates the gRPC service that handles requests from other datacenters.
@@ -423,29 +423,30 @@ impl ServerBuilder {
         let oidc = Oidc::new(self.keys.clone(), self.ports.entropy.clone(), self.ports.identity_providers.clone());
 
         Arc::new(ServerContext {
-            platform_keys: JwksCache::new(self.ports.identity_providers.clone()),
-            sign_in: SignInService::new(oidc),
+            login: LoginContext {
+                platform_keys: JwksCache::new(self.ports.identity_providers.clone()),
+                sign_in: SignInService::new(oidc),
+                selectors: Default::default(),
+                kubernetes: Arc::new(kubernetes),
+            },
             keys: self.keys.clone(),
-            selectors: Default::default(),
             replica,
             entropy: self.ports.entropy.clone(),
-            key_factory: self.ports.key_factory.clone(),
             providers: Providers::new(builtin.clone(), &self.ports.providers, self.external_ports()),
-            builtin,
-            kubernetes: Arc::new(kubernetes),
-            linkerd: self.config.listen.linkerd.map(|_| Arc::new(LinkerdListener::new(self.config.linkerd.clone()))),
+            builtin_provider: builtin,
             metrics: metrics.clone(),
-            issuance_service: Arc::new(issuance_service),
-            svids: self.svids(opened, channels),
+            issuance: IssuanceContext {
+                key_factory: self.ports.key_factory.clone(),
+                linkerd: self
+                    .config
+                    .listen
+                    .linkerd
+                    .map(|_| Arc::new(LinkerdListener::new(self.config.linkerd.clone()))),
+                service: Arc::new(issuance_service),
+                jwt_svids: self.svids(opened, channels),
+                halt_timer: HaltTimer::default(),
+            },
             acme: Default::default(),
-            bundle_errors: Arc::default(),
-            bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(ListenerLeaf::for_bundle_endpoint())),
-            refresh_hint: self.config.bundle.refresh_hint,
-            polled_refresh_hint: self.config.polled_refresh_hint(),
-            traffic: Traffic::default(),
-            instance_reports: Default::default(),
-            denied_connections: Default::default(),
-            denied_requests: Default::default(),
             identity: ServerIdentityInfo {
                 cluster: identity.cluster,
                 datacenter: identity.datacenter.clone(),
@@ -453,38 +454,36 @@ impl ServerBuilder {
                 node: identity.node,
                 name: identity.name.clone(),
             },
-            task_errors: TaskErrors::default(),
-            others: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: forwarding.clone() }),
-            wan: forwarding,
-            search: discovery,
-            secondary,
-            shared_messages,
-            topics,
-            agents: Arc::default(),
+            federation: FederationContext {
+                bundle_fetches: Arc::default(),
+                bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(ListenerLeaf::for_bundle_endpoint())),
+                forwarder: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: forwarding.clone() }),
+                wan: forwarding,
+                secondary,
+            },
+            agent_feed: AgentFeedContext {
+                traffic: Traffic::default(),
+                instance_reports: Default::default(),
+                shared_messages,
+                topics,
+                agents: Arc::default(),
+                overdue_agents: OverdueAgents::default(),
+                parties: Default::default(),
+            },
+            cluster: ClusterContext {
+                peer_discovery: discovery,
+                presence: Arc::default(),
+                peer_health: PeerHealth::default(),
+                has_caught_up: AtomicBool::new(false),
+            },
+            status: StatusContext::default(),
+            settings: Settings::from(&self.config),
             stopped,
-            token_staleness_max: self.config.acl.token_staleness_max,
-            halt_staleness_max: self.config.halt_staleness_max,
-            renewals_per_second: self.config.renewals_per_second,
-            http_names: self.config.listen.http_names.clone(),
-            serves_ui: !self.config.is_ui_disabled,
             https_certificate: self.https.clone(),
-            inject: self.config.inject.clone(),
-            join_secret_file: self.config.formation.join_secret_file.clone(),
-            // Without a configured policy, the ACL default applies, which is always deny.
-            default_policy: self
-                .config
-                .default_intention_policy
-                .map_or(DefaultPolicy::Acl(Action::Deny), DefaultPolicy::Intentions),
-            data,
+            data_directory: data,
             key_encryption: self.key_encryption.clone(),
-            presence: Arc::default(),
-            peer_health: PeerHealth::default(),
-            halt_timer: HaltTimer::default(),
-            overdue_agents: OverdueAgents::default(),
-            parties: Default::default(),
             backups: Backups::new(self.ports.workers.clone()),
             audit: opened.audit.clone(),
-            has_caught_up: AtomicBool::new(false),
         })
     }
 

@@ -91,7 +91,7 @@ impl ServerBuilder {
         primary: Option<Datacenter>,
         tasks: &mut ServerTasks,
     ) -> Result<(), StartError> {
-        context.reports().set_own_settings(shared_values(&self.config));
+        context.status.reports.set_own_settings(shared_values(&self.config));
 
         let primary = primary.map(|primary| self.with_external_addresses(primary)).transpose()?;
         let mut reconcilers = self.reconcilers(opened, context, self.bootstrap_settings(primary));
@@ -103,8 +103,8 @@ impl ServerBuilder {
         }
 
         reconcilers.extend(context.key_encryption.clone().map(|task| task as Arc<dyn Task>));
-        let linkerd_leaf = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
-        for leaf in linkerd_leaf.into_iter().chain(&context.bundle_leaf) {
+        let linkerd_leaf = context.issuance.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
+        for leaf in linkerd_leaf.into_iter().chain(&context.federation.bundle_leaf) {
             reconcilers.push(Arc::new(ListenerLeafTask { context: context.clone(), leaf: leaf.clone() }));
         }
 
@@ -119,7 +119,7 @@ impl ServerBuilder {
         reconcilers.push(Arc::new(CatalogNodesTask(context.clone())));
         reconcilers.extend(carrack_server::crl::tasks(context, self.keys.clone()));
 
-        if let Some(task) = PublishWebhookCaTask::new(context.kubernetes.clone(), &self.config.inject) {
+        if let Some(task) = PublishWebhookCaTask::new(context.login.kubernetes.clone(), &self.config.inject) {
             reconcilers.push(Arc::new(task));
         }
 
@@ -144,27 +144,32 @@ impl ServerBuilder {
         reconcilers.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),
             clock: opened.clock.tls(),
-            fetch_status: context.bundle_errors.clone(),
+            fetch_status: context.federation.bundle_fetches.clone(),
         }));
 
         let replica = &context.replica;
         let reserve = self.config.disk_reserve;
         reconcilers.push(Arc::new(DiskReserveTask::new(
             replica.clone(),
-            context.data.clone(),
+            context.data_directory.clone(),
             reserve,
             context.metrics.clone(),
         )));
-        if context.data.is_recovery_requested()? {
+        if context.data_directory.is_recovery_requested()? {
             reconcilers.push(Arc::new(SurvivorTask {
                 own_id: context.identity.node,
                 replica: replica.clone(),
-                data: context.data.clone(),
+                data: context.data_directory.clone(),
             }));
         }
 
         for task in reconcilers {
-            tasks.all_but_raft.spawn(run(task, replica.clone(), context.task_errors.clone(), context.stopped.clone()));
+            tasks.all_but_raft.spawn(run(
+                task,
+                replica.clone(),
+                context.status.task_errors.clone(),
+                context.stopped.clone(),
+            ));
         }
         Ok(())
     }
@@ -177,7 +182,7 @@ impl ServerBuilder {
         bootstrap_settings: Option<BootstrapSettings>,
     ) -> Vec<Arc<dyn Task>> {
         let OpenedServer { identity, transport, .. } = opened;
-        let ServerContext { replica, builtin, .. } = &**context;
+        let ServerContext { replica, builtin_provider: builtin, .. } = &**context;
         let entropy = self.ports.entropy.clone();
         let keys = self.keys.clone();
         let initialize = Arc::new(InitializeTask { replica: replica.clone(), providers: context.providers.clone() });
@@ -201,14 +206,14 @@ impl ServerBuilder {
             }),
             Arc::new(SealTask { replica: replica.clone(), builtin: builtin.clone() }),
             Arc::new(ReviewerTokensTask { replica: replica.clone(), keys: context.keys.clone() }),
-            Arc::new(ServiceAccountsTask::new(replica.clone(), context.kubernetes.clone())),
-            Arc::new(PublishServerCaTask::new(context.kubernetes.clone(), self.config.inject.clone())),
+            Arc::new(ServiceAccountsTask::new(replica.clone(), context.login.kubernetes.clone())),
+            Arc::new(PublishServerCaTask::new(context.login.kubernetes.clone(), self.config.inject.clone())),
             Arc::new(RotateTask {
                 replica: replica.clone(),
                 providers: context.providers.clone(),
                 entropy: self.ports.entropy.clone(),
-                presence: context.presence.clone(),
-                polled_refresh_hint: context.polled_refresh_hint,
+                presence: context.cluster.presence.clone(),
+                polled_refresh_hint: context.settings.polled_refresh_hint,
             }),
             Arc::new(ProviderHealthTask { replica: replica.clone(), providers: context.providers.clone() }),
             Arc::new(PruneTask { replica: replica.clone(), providers: context.providers.clone() }),
@@ -216,9 +221,9 @@ impl ServerBuilder {
             Arc::new(ServerCaTask {
                 replica: replica.clone(),
                 builtin: builtin.clone(),
-                presence: context.presence.clone(),
+                presence: context.cluster.presence.clone(),
             }),
-            Arc::new(ForwardRevocationsTask { channels: context.wan.clone() }),
+            Arc::new(ForwardRevocationsTask { channels: context.federation.wan.clone() }),
             Arc::new(ExtendLoginsTask {
                 replica: replica.clone(),
                 datacenter: identity.datacenter.clone(),
@@ -239,15 +244,15 @@ impl ServerBuilder {
             }),
             Arc::new(RefreshHintTask {
                 node: identity.node,
-                refresh_hint: context.polled_refresh_hint,
+                refresh_hint: context.settings.polled_refresh_hint,
                 replica: replica.clone(),
             }),
             Arc::new(LeaderlessTask {
                 replica: replica.clone(),
-                search: context.search.clone(),
+                search: context.cluster.peer_discovery.clone(),
                 since: Mutex::default(),
             }),
-            Arc::new(OwnIssuerTask::new(identity.node, replica.clone(), keys, context.issuance_service.clone())),
+            Arc::new(OwnIssuerTask::new(identity.node, replica.clone(), keys, context.issuance.service.clone())),
         ]
     }
 
@@ -307,10 +312,10 @@ pub(super) fn start_streams(
     tasks.spawn(acknowledge_bundles(context.clone(), is_first_start));
     tasks.spawn(record_parties(context.clone()));
     tasks.spawn(write_instances(context.clone()));
-    tasks.spawn(announce_agents(replica.clone(), context.agents.clone(), stopped.clone()));
+    tasks.spawn(announce_agents(replica.clone(), context.agent_feed.agents.clone(), stopped.clone()));
 
     tasks.spawn(peer_health::monitor_peers(context.clone(), stopped.clone()));
-    tasks.spawn(context.topics.clone().run(stopped.clone()));
+    tasks.spawn(context.agent_feed.topics.clone().run(stopped.clone()));
     tasks.spawn(record_flows(context.clone(), stopped.clone()));
     if let Some(audit) = context.audit.clone() {
         tasks.spawn(audit.flush_periodically(replica.clone(), stopped.clone()));

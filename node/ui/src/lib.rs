@@ -51,7 +51,7 @@ struct Ui {
 
 /// Adds the UI to the API router of a listener, if that listener serves it.
 pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> Router {
-    if !context.serves_ui || !matches!(listener, Listener::LoopbackHttp | Listener::Https) {
+    if !context.settings.serves_ui || !matches!(listener, Listener::LoopbackHttp | Listener::Https) {
         return api;
     }
 

@@ -206,7 +206,7 @@ impl Operator {
                 let state = context.replica.state();
                 let live = state.state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
                 let voters = context.replica.subscribe().borrow().membership.voters.len();
-                voters == servers.len() && live >= servers.len() && context.issuance_service.issuer().is_some()
+                voters == servers.len() && live >= servers.len() && context.issuance.service.issuer().is_some()
             })
         })
     }

@@ -144,7 +144,7 @@ fn are_rotations_done(state: &State) -> bool {
 fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let applied = context.replica.state();
     let now = shared.clock.now();
-    let issuer = context.issuance_service.issuer().and_then(|id| applied.state.issuance().issuer(&id).cloned());
+    let issuer = context.issuance.service.issuer().and_then(|id| applied.state.issuance().issuer(&id).cloned());
     let member = applied.state.cluster().member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
 
@@ -189,10 +189,10 @@ pub fn describe_hosts(shared: &RunContext) -> String {
             status.last_log,
             status.committed,
             status.applied,
-            context.issuance_service.issuer().is_some(),
+            context.issuance.service.issuer().is_some(),
             has_renewed(shared, &context),
             are_rotations_done(&context.replica.state().state),
-            context.task_errors.list(),
+            context.status.task_errors.list(),
         )
     });
     // Collect the lines before locking the workload record, because `has_renewed` locks it too.

@@ -41,7 +41,7 @@ use carrack_proto::{
 };
 use carrack_raft::ProposeError;
 use carrack_server::{
-    agent_feed::shared_messages::bundle,
+    agent_feed::{AgentFeedContext, shared_messages::bundle},
     audit::trail::{AuditAction, RequestTrail},
     context::ServerContext,
     issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, missing_issuer_reason},
@@ -117,7 +117,7 @@ impl AgentsService {
         let state = &self.context.replica.state().state;
         let is_key_lost = state.roots().mesh().active().is_some_and(|root| root.material.is_key_lost());
 
-        if is_key_lost && self.context.issuance_service.issuer().is_none() {
+        if is_key_lost && self.context.issuance.service.issuer().is_none() {
             let reason = missing_issuer_reason(state, self.context.identity.node);
             return Err(Status::unavailable(format!("this server has {reason}")));
         }
@@ -176,7 +176,8 @@ impl AgentsService {
         let slot = Some(OWN_SLOT.to_owned());
         let issued = self
             .context
-            .issuance_service
+            .issuance
+            .service
             .issue(IssueRequest {
                 subject: LeafSubject::Csr(csr),
                 granted,
@@ -189,7 +190,7 @@ impl AgentsService {
         let issued = issued.map_err(issue_error_status)?;
 
         let state = &self.context.replica.state().state;
-        let bundle = bundle(state, &self.context)
+        let bundle = bundle(state, &self.context.settings)
             .ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
         Ok(Response::new(OwnCertificate {
             certificate: issued.certificate.as_bytes().to_vec().into(),
@@ -227,16 +228,16 @@ pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContex
         let node = claimed_name.and_then(|claimed_name| Name::parse("node name", claimed_name).ok());
         let other = node.and_then(|node| state.cluster().agent(&node));
         Status::permission_denied(
-            other.map_or_else(|| NOT_AN_AGENT.to_owned(), |other| name_taken_message(other, context)),
+            other.map_or_else(|| NOT_AN_AGENT.to_owned(), |other| name_taken_message(other, &context.agent_feed)),
         )
     })
 }
 
 /// Returns the error message for an agent whose name another host has taken.
-fn name_taken_message(other: &Agent, context: &ServerContext) -> String {
+fn name_taken_message(other: &Agent, agent_feed: &AgentFeedContext) -> String {
     let node = &other.node;
     let joined_at = other.joined_at;
-    let from = connected_address(other, context).map_or_else(String::new, |address| format!(", from {address}"));
+    let from = connected_address(other, agent_feed).map_or_else(String::new, |address| format!(", from {address}"));
     format!(
         "another host has joined as `{node}` at {joined_at}{from}, and each host needs a unique name: create a \
          token for this host with `carrack token agent --node <another name>`, and start the agent with `--join` \
@@ -246,8 +247,8 @@ fn name_taken_message(other: &Agent, context: &ServerContext) -> String {
 }
 
 /// Returns the IP address of an agent that has a stream open to this server.
-fn connected_address(agent: &Agent, context: &ServerContext) -> Option<IpAddr> {
-    context.agents.by_key().get(&agent.public_key).map(|connected| connected.address.ip())
+fn connected_address(agent: &Agent, agent_feed: &AgentFeedContext) -> Option<IpAddr> {
+    agent_feed.agents.by_key().get(&agent.public_key).map(|connected| connected.address.ip())
 }
 
 /// The error message for an agent that was removed.
@@ -303,7 +304,7 @@ impl AgentsService {
         let public_key = verified.public_key().digest();
         let former = self.context.replica.state().state.cluster().agent(&node).cloned();
         let former = former.filter(|former| former.public_key != public_key);
-        let connected = former.and_then(|former| connected_address(&former, &self.context));
+        let connected = former.and_then(|former| connected_address(&former, &self.context.agent_feed));
 
         trail.set_actor(Actor::Agent(node.clone()));
         self.check_not_awaiting_new_root()?;
@@ -347,7 +348,7 @@ impl AgentsService {
     async fn log_out(&self, agent: &Agent, request: &LeaveRequest, trail: &RequestTrail) -> Result<(), Status> {
         let secrets = request.login_secrets.iter().take(RELEASE_BATCH_MAX);
         let secrets: Vec<_> = secrets.filter_map(|secret| uuid::Uuid::from_slice(secret).ok()).collect();
-        let is_cloned = self.context.agents.is_cloned(&agent.public_key);
+        let is_cloned = self.context.agent_feed.agents.is_cloned(&agent.public_key);
 
         // Another server may have issued the agent's latest leaves.
         let read = self.context.replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
@@ -425,9 +426,9 @@ impl AgentsService {
 
         log::debug!(agent = %agent.node, pairs = flows.len(), "received a traffic report from an agent");
         let denied = flows.iter().map(|flow| flow.denied).fold(0, u64::saturating_add);
-        self.context.denied_connections.add(denied, self.context.replica.cluster_time());
+        self.context.status.denied_connections.add(denied, self.context.replica.cluster_time());
         for flow in flows {
-            self.context.traffic.add(flow);
+            self.context.agent_feed.traffic.add(flow);
         }
         Ok(Response::new(Nothing {}))
     }
@@ -460,7 +461,7 @@ impl AgentsService {
         let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
         let address = address.ok_or_else(|| Status::internal("the connection has no peer address"))?;
         let key = agent.public_key;
-        let agents = &self.context.agents;
+        let agents = &self.context.agent_feed.agents;
         // Pod agents are not checked for clones, so that a tenant cannot fill the table of suspected clones.
         let process = if pod.is_some() { 0 } else { agent_process_id(request.metadata()) };
         let presence = agents.register_stream(key, &agent.node, address, process);

@@ -88,7 +88,7 @@ impl CertificatesService {
     /// Returns a leaf's slot: the label that distinguishes one holder's leaves for the same identity. If cloned agents
     /// share one key, the agent's process id is appended, so that their leaves do not supersede each other.
     fn slot(&self, requested: String, agent: Option<&Agent>, process: u64) -> Option<String> {
-        let has_clone = agent.is_some_and(|agent| self.context.agents.is_cloned(&agent.public_key));
+        let has_clone = agent.is_some_and(|agent| self.context.agent_feed.agents.is_cloned(&agent.public_key));
         let slot = if has_clone { format!("{requested}/{process:x}") } else { requested };
         (!slot.is_empty()).then_some(slot)
     }
@@ -139,7 +139,7 @@ impl CertificatesService {
             dns_names: DnsNameSelection::All,
         };
 
-        let issued = self.context.issuance_service.issue(request).await.map_err(issue_error_status)?;
+        let issued = self.context.issuance.service.issue(request).await.map_err(issue_error_status)?;
         Ok(Response::new(SignResponse {
             certificate: issued.certificate.as_bytes().to_vec().into(),
             chain: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),

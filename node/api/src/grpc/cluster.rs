@@ -133,7 +133,11 @@ impl ClusterService {
     async fn find(&self, request: Request<FindRequest>) -> Result<Response<FindResponse>, Status> {
         let presented_key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
         let applied = self.context.replica.state();
-        self.context.search.handle_request(&applied.state, presented_key, request.into_inner()).map(Response::new)
+        self.context
+            .cluster
+            .peer_discovery
+            .handle_request(&applied.state, presented_key, request.into_inner())
+            .map(Response::new)
     }
 
     async fn read_audit_log(

@@ -64,7 +64,7 @@ impl formation_server::Formation for FormationService {
 
 impl FormationService {
     pub(super) fn for_member(context: Arc<ServerContext>) -> Self {
-        let secret_file = context.join_secret_file.clone();
+        let secret_file = context.settings.join_secret_file.clone();
         let datacenter = context.identity.datacenter.clone();
         Self { secret_file, datacenter, server: Responder::Member(context) }
     }

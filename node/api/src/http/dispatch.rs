@@ -311,7 +311,12 @@ async fn check_head(
 
     if listener == Listener::LoopbackHttp && parameters.secret.is_none() {
         let context = &api_state.context;
-        refuse_unknown_host(request.uri(), request.headers(), context.identity.name.as_str(), &context.http_names)?;
+        refuse_unknown_host(
+            request.uri(),
+            request.headers(),
+            context.identity.name.as_str(),
+            &context.settings.http_names,
+        )?;
     }
 
     match &parameters.other_datacenter {
@@ -521,7 +526,7 @@ async fn admit_caller(
     };
 
     let may_be_new = parameters.secret.as_ref().is_some_and(|secret| secret.digest().is_some());
-    let must_catch_up = route.needs_catch_up && !api_state.context.has_caught_up.load(Ordering::Acquire);
+    let must_catch_up = route.needs_catch_up && !api_state.context.cluster.has_caught_up.load(Ordering::Acquire);
     if !may_be_new || (parameters.consistency == Consistency::Stale && !must_catch_up) {
         return Err(refusal);
     }

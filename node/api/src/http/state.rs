@@ -88,7 +88,7 @@ impl ApiState {
         AuthorizationContext {
             node: &self.context.identity.name,
             now: self.context.replica.cluster_time(),
-            token_staleness_max: self.context.token_staleness_max.filter(|_| !route.accepts_stale_token),
+            token_staleness_max: self.context.settings.token_staleness_max.filter(|_| !route.accepts_stale_token),
         }
     }
 

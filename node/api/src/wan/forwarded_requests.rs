@@ -133,7 +133,7 @@ impl ForwardedRequestService {
         let datacenter = state.federation().datacenter(&name);
         let datacenter = datacenter.ok_or_else(|| Status::not_found(format!("`{name}` is not known here yet")))?;
 
-        let error = connection_error(&self.api_state.context, datacenter).await;
+        let error = connection_error(&self.api_state.context.federation, datacenter).await;
         Ok(Response::new(ProbeDatacenterResponse { error }))
     }
 

@@ -87,7 +87,7 @@ impl Reports {
             return Ok(Response::new(DatacenterReport { awaits_handback, ..DatacenterReport::default() }));
         }
 
-        context.reports().receive(
+        context.status.reports.receive(
             &applied.state,
             &peer.datacenter,
             request.into_inner(),
@@ -129,7 +129,7 @@ impl Reports {
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
 
         if let Some(refusal) = state.claim_refusal(&peer.datacenter) {
-            self.context.reports().refused_claims.record_received(&state, &peer.datacenter, refusal);
+            self.context.status.reports.refused_claims.record_received(&state, &peer.datacenter, refusal);
             return Err(Status::permission_denied(format!("the datacenter's claim is refused, because {refusal}")));
         }
 

@@ -109,7 +109,7 @@ async fn release_replaced(
 
 async fn issue_on_any_server(context: &ServerContext, state: &State, job: &FinalizeJob) -> Result<u64, Problem> {
     let local = issue(context, state, job).await;
-    if context.issuance_service.issuer().is_some() || !local.as_ref().is_err_and(Problem::is_transient) {
+    if context.issuance.service.issuer().is_some() || !local.as_ref().is_err_and(Problem::is_transient) {
         return local;
     }
 
@@ -174,7 +174,7 @@ async fn issue(context: &ServerContext, state: &State, job: &FinalizeJob) -> Res
         ttl,
         dns_names: DnsNameSelection::Additional(additional.into_iter().cloned().collect()),
     };
-    Ok(context.issuance_service.issue(request).await?.index)
+    Ok(context.issuance.service.issue(request).await?.index)
 }
 
 fn check_csr(

@@ -98,7 +98,7 @@ async fn acknowledge_or_wait(context: &ServerContext, timers: &mut AckTimers) ->
     let missing = if is_waiting { agents_without_bundle(context, &state, timers).await } else { Vec::new() };
     let all_have_bundle = is_waiting && missing.is_empty();
 
-    let (agents, next_grace_expiry) = context.agents.live(|key| state.cluster().agent_by_key(key).is_some());
+    let (agents, next_grace_expiry) = context.agent_feed.agents.live(|key| state.cluster().agent_by_key(key).is_some());
     let agents = agents.into_iter().map(|agent| ObservedAgent {
         node: agent.node,
         bundle_revision: agent.has_bundle,
@@ -159,7 +159,7 @@ async fn acknowledge_or_wait(context: &ServerContext, timers: &mut AckTimers) ->
 /// Returns the registered agents that have not reported the newest trust bundle to this server or to another one.
 async fn agents_without_bundle(context: &ServerContext, state: &State, timers: &mut AckTimers) -> Vec<Name> {
     let bundle = timers.newest.0;
-    let is_unknown = |key: &Digest| !timers.holders.contains(key) && !context.agents.has_bundle(key, bundle);
+    let is_unknown = |key: &Digest| !timers.holders.contains(key) && !context.agent_feed.agents.has_bundle(key, bundle);
     let mut unknown = Vec::from_iter(state.cluster().agents().filter(|agent| is_unknown(&agent.public_key)));
     unknown.retain(|agent| !is_dismissed(state, &agent.node));
 
@@ -203,7 +203,7 @@ async fn wait_for_change(context: &ServerContext, state: State, wait: Duration) 
         .boxed()
     });
     let agents = async {
-        context.agents.changed().await;
+        context.agent_feed.agents.changed().await;
         sleep(debounce).await;
     };
 

@@ -69,7 +69,7 @@ pub fn receive(context: &ServerContext, report: PartyReport) {
 
 fn store(context: &ServerContext, report: PartyReport, stream: u64, expires_at: Option<Instant>) {
     let state = &context.replica.state().state;
-    let mut received = context.parties.received.lock();
+    let mut received = context.agent_feed.parties.received.lock();
 
     // The state would have no room for this program either.
     let is_full = received.len() >= PROGRAMS_MAX + AGENTS_MAX && matches!(report.id, PartyId::Program(_));
@@ -80,7 +80,7 @@ fn store(context: &ServerContext, report: PartyReport, stream: u64, expires_at: 
     let is_changed = received.get(&report.id).is_none_or(|previous| previous.report != report);
     let is_unrecorded = state.roots().is_new_party_report(context.identity.node, &report);
     if state.cluster().supports(LOADED_TRUST) && (is_changed || is_unrecorded) {
-        context.parties.changed.notify_one();
+        context.agent_feed.parties.changed.notify_one();
     }
 
     let revision = Revision(state.index());
@@ -96,7 +96,7 @@ pub struct AgentReporter {
 
 impl AgentReporter {
     pub fn new(context: Arc<ServerContext>, agent: Name) -> Self {
-        let stream = context.parties.last_stream.fetch_add(1, Ordering::Relaxed) + 1;
+        let stream = context.agent_feed.parties.last_stream.fetch_add(1, Ordering::Relaxed) + 1;
         Self { context, id: PartyId::Agent(agent), stream }
     }
 
@@ -122,11 +122,11 @@ impl AgentReporter {
 
 impl Drop for AgentReporter {
     fn drop(&mut self) {
-        let mut received = self.context.parties.received.lock();
+        let mut received = self.context.agent_feed.parties.received.lock();
 
         if let Some(latest) = received.get_mut(&self.id).filter(|latest| latest.stream == self.stream) {
             latest.expires_at = Some(Instant::now());
-            self.context.parties.changed.notify_one();
+            self.context.agent_feed.parties.changed.notify_one();
         }
     }
 }
@@ -138,11 +138,11 @@ pub async fn record_parties(context: Arc<ServerContext>) {
     let work = async {
         loop {
             // A timeout starts the periodic check for parties that have stopped reporting.
-            let _ = timeout(REPORT_INTERVAL, context.parties.changed.notified()).await;
+            let _ = timeout(REPORT_INTERVAL, context.agent_feed.parties.changed.notified()).await;
 
             while let Err(error) = commit_changes(&context).await {
                 log::debug!(error = %format_chain(&*error), "cannot record the reports of parties; retrying");
-                context.parties.received.lock().values_mut().for_each(|latest| latest.is_proposed = false);
+                context.agent_feed.parties.received.lock().values_mut().for_each(|latest| latest.is_proposed = false);
                 sleep(RETRY_DELAY).await;
             }
             sleep(BATCH_INTERVAL).await;
@@ -179,7 +179,7 @@ fn take_reports(context: &ServerContext, state: &State) -> Vec<PartyReport> {
     let now = Instant::now();
     let mut reports = Vec::new();
 
-    for latest in context.parties.received.lock().values_mut() {
+    for latest in context.agent_feed.parties.received.lock().values_mut() {
         let recorded = state.roots().parties().find(&latest.report.id);
 
         let is_due = match latest.expires_at {
@@ -204,13 +204,13 @@ fn take_reports(context: &ServerContext, state: &State) -> Vec<PartyReport> {
 /// adds the parties of absent and removed servers.
 fn take_disconnections(context: &ServerContext, state: &State) -> Vec<PartyDisconnection> {
     let own = context.identity.node;
-    let absent = context.presence.absent(&context.replica);
+    let absent = context.cluster.presence.absent(&context.replica);
     let is_leader = context.replica.status().leadership.is_ready_leader();
     let is_server_lost =
         |server: NodeId| absent.contains(&server) || (is_leader && state.cluster().member(server).is_none());
 
     let now = Instant::now();
-    let mut received = context.parties.received.lock();
+    let mut received = context.agent_feed.parties.received.lock();
     let lost: BTreeMap<_, _> =
         received.extract_if(.., |_, latest| latest.expires_at.is_some_and(|expires_at| expires_at <= now)).collect();
 

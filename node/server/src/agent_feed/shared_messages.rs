@@ -23,7 +23,7 @@ use tokio::{
     time::{Duration, Instant},
 };
 
-use crate::context::ServerContext;
+use crate::{context::ServerContext, settings::Settings};
 
 /// Timeout of one wait for a state change.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,7 +90,7 @@ pub async fn publish_shared_messages(
 }
 
 fn publish(sender: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &ServerContext) {
-    let bundle = bundle(state, context).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
+    let bundle = bundle(state, &context.settings).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
     let revision = WATCHED.iter().map(|key| state.modified(key)).max().unwrap_or_default();
     let bundle = bundle.map(|bundle| (revision, bundle));
     let is_leaving = state.cluster().member(context.identity.node).is_some_and(|member| member.is_leaving);
@@ -124,7 +124,7 @@ fn share_crls<'a>(records: impl Iterator<Item = &'a CrlRecord>, previous: &Share
 
 /// Builds the bundle message: the data that verifiers trust, and the addresses of this datacenter's servers. Returns
 /// `None` until the datacenter is initialized.
-pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
+pub fn bundle(state: &State, settings: &Settings) -> Option<BundleUpdate> {
     let cluster = state.cluster().identity()?;
     let is_staying = |member: &&Arc<Member>| !member.is_leaving;
     let without_key = |root: &Arc<Root>| {
@@ -134,7 +134,7 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
     };
 
     Some(BundleUpdate {
-        default_policy: context.default_policy,
+        default_policy: settings.default_policy,
         cluster: cluster.id,
         trust_domain: cluster.trust_domain.clone(),
         primary: state.cluster().primary().unwrap_or(&cluster.datacenter).clone(),
@@ -143,7 +143,7 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
         servers: state.cluster().members().filter(is_staying).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revocation().revoked_issuers().clone(),
         issuers: state.shared_issuer_certificates(),
-        leaving: early_renewal_windows(state, context.renewals_per_second),
+        leaving: early_renewal_windows(state, settings.renewals_per_second),
         deleted_namespaces: state
             .access()
             .deleted_namespaces()

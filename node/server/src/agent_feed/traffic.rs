@@ -29,8 +29,8 @@ const CHANGED_FLOW_INTERVAL: Duration = Duration::from_secs(300);
 pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
     let work = async {
         loop {
-            if context.traffic.is_empty() {
-                context.traffic.wait_for_new_flow().await;
+            if context.agent_feed.traffic.is_empty() {
+                context.agent_feed.traffic.wait_for_new_flow().await;
             }
             sleep(BATCH_INTERVAL).await;
             record(&context).await;
@@ -50,7 +50,7 @@ async fn record(context: &ServerContext) {
         return;
     }
 
-    let due = context.traffic.take(FLOWS_PER_REPORT_MAX, |flow| is_due(&state, flow, now));
+    let due = context.agent_feed.traffic.take(FLOWS_PER_REPORT_MAX, |flow| is_due(&state, flow, now));
     if due.is_empty() {
         return;
     }
@@ -62,7 +62,7 @@ async fn record(context: &ServerContext) {
     };
     if let Err(reason) = outcome {
         log::debug!(reason, "cannot record the traffic flows; retrying later");
-        due.into_iter().for_each(|flow| context.traffic.add(flow));
+        due.into_iter().for_each(|flow| context.agent_feed.traffic.add(flow));
     }
 }
 

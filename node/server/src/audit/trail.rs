@@ -265,7 +265,7 @@ impl RequestTrail {
         }
 
         if refusal == Refusal::Denied {
-            context.denied_requests.add(1, context.replica.cluster_time());
+            context.status.denied_requests.add(1, context.replica.cluster_time());
         }
 
         let outcome = match (refusal, self.action) {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::ReportOutcome;
-use crate::{context::ServerContext, status::reports::shorten};
+use crate::{agent_feed::AgentFeedContext, status::reports::shorten};
 
 /// A report that has waited for this long is a problem.
 const DELAY_REPORTED_AFTER: Duration = Duration::from_secs(30);
@@ -23,20 +23,24 @@ const REFUSALS_MAX: usize = 1024;
 pub(super) struct Refusals(Mutex<BTreeMap<Digest, (String, Instant)>>);
 
 /// Records that a whole report was refused, because it is malformed or exceeds a limit.
-pub fn record_invalid_report(context: &ServerContext, agent: &Agent, reason: &str) {
-    record(context, agent, &format!("the instances of the agent `{}` were refused: {reason}", agent.node));
+pub fn record_invalid_report(agent_feed: &AgentFeedContext, agent: &Agent, reason: &str) {
+    record(agent_feed, agent, &format!("the instances of the agent `{}` were refused: {reason}", agent.node));
 }
 
-pub(super) fn record_outcome(context: &ServerContext, agent: &Agent, outcome: &ReportOutcome) {
+pub(super) fn record_outcome(agent_feed: &AgentFeedContext, agent: &Agent, outcome: &ReportOutcome) {
     if let Some((key, refusal)) = outcome.refused.first() {
-        record(context, agent, &format!("the instance `{key}` of the agent `{}` was refused: {refusal}", agent.node));
+        record(
+            agent_feed,
+            agent,
+            &format!("the instance `{key}` of the agent `{}` was refused: {refusal}", agent.node),
+        );
     } else if !outcome.is_incomplete {
-        context.instance_reports.refusals.0.lock().remove(&agent.public_key);
+        agent_feed.instance_reports.refusals.0.lock().remove(&agent.public_key);
     }
 }
 
-fn record(context: &ServerContext, agent: &Agent, description: &str) {
-    let mut refusals = context.instance_reports.refusals.0.lock();
+fn record(agent_feed: &AgentFeedContext, agent: &Agent, description: &str) {
+    let mut refusals = agent_feed.instance_reports.refusals.0.lock();
     if refusals.len() >= REFUSALS_MAX && !refusals.contains_key(&agent.public_key) {
         return;
     }
@@ -49,12 +53,12 @@ fn record(context: &ServerContext, agent: &Agent, description: &str) {
 }
 
 /// Returns this server's problem with the reports of its agents.
-pub(crate) fn report_problem(context: &ServerContext) -> Option<String> {
-    delay_problem(context).or_else(|| refusal_problem(context))
+pub(crate) fn report_problem(agent_feed: &AgentFeedContext) -> Option<String> {
+    delay_problem(agent_feed).or_else(|| refusal_problem(agent_feed))
 }
 
-fn delay_problem(context: &ServerContext) -> Option<String> {
-    let queue = &context.instance_reports.queue;
+fn delay_problem(agent_feed: &AgentFeedContext) -> Option<String> {
+    let queue = &agent_feed.instance_reports.queue;
     let wait = queue.longest_wait();
 
     (wait >= DELAY_REPORTED_AFTER).then(|| {
@@ -67,10 +71,10 @@ fn delay_problem(context: &ServerContext) -> Option<String> {
     })
 }
 
-fn refusal_problem(context: &ServerContext) -> Option<String> {
-    let mut refusals = context.instance_reports.refusals.0.lock();
+fn refusal_problem(agent_feed: &AgentFeedContext) -> Option<String> {
+    let mut refusals = agent_feed.instance_reports.refusals.0.lock();
     refusals.retain(|agent_key, (_, refused_at)| {
-        refused_at.elapsed() < REFUSAL_TTL && context.agents.is_connected(agent_key)
+        refused_at.elapsed() < REFUSAL_TTL && agent_feed.agents.is_connected(agent_key)
     });
 
     let (first, _) = refusals.values().next()?;

@@ -25,7 +25,7 @@ pub async fn write_instances(context: Arc<ServerContext>) {
 
     let work = async {
         loop {
-            let batch = context.instance_reports.queue.next_batch(is_current).await;
+            let batch = context.agent_feed.instance_reports.queue.next_batch(is_current).await;
             let next_command_at = Instant::now() + COMMAND_INTERVAL;
 
             write_batch(&context, batch).await;

@@ -54,7 +54,7 @@ pub async fn monitor_peers(context: Arc<ServerContext>, mut stopped: watch::Rece
         biased;
         _ = stopped.wait_for(|stopped| *stopped) => {}
         () = poll_voters(&context) => {}
-        () = context.peer_health.latency.run(&context.replica) => {}
+        () = context.cluster.peer_health.latency.run(&context.replica) => {}
     }
 }
 
@@ -73,15 +73,16 @@ async fn poll_voters(context: &ServerContext) {
         let reachable = context.replica.reachable_voters().await;
         let voters = context.replica.subscribe().borrow().membership.voters.clone();
         context
+            .cluster
             .peer_health
             .record_unreachable(voters.into_iter().filter(|voter| !reachable.contains(voter)), probed_at);
 
         let skewed = context.replica.voter_clocks().await.skewed().collect();
-        *context.peer_health.wrong_clocks.lock() = skewed;
+        *context.cluster.peer_health.wrong_clocks.lock() = skewed;
 
-        context
-            .metrics
-            .set_unreachable_servers(context.peer_health.unreachable_servers(context.replica.cluster_time()).len());
+        context.metrics.set_unreachable_servers(
+            context.cluster.peer_health.unreachable_servers(context.replica.cluster_time()).len(),
+        );
     }
 }
 

@@ -21,8 +21,6 @@ use carrack_raft::ports::{PeerDirectory, PeerRejection};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
-use crate::status::reports::Reports;
-
 /// Maximum number of servers with learned addresses: the known members, plus as many again that joined while this
 /// server was down.
 const LEARNED_PEERS_MAX: usize = 2 * MEMBERS_MAX;
@@ -46,7 +44,6 @@ pub struct Peers {
     outdated: Mutex<BTreeMap<NodeId, Timestamp>>,
     /// The message from another server that reported this server's removal. A removed server's ID is never reused.
     removal: OnceLock<String>,
-    pub(crate) reports: Reports,
 }
 
 /// The addresses of a server that were learned through peer discovery. They apply only while its membership record is
@@ -67,7 +64,6 @@ impl Peers {
             learned: Mutex::default(),
             outdated: Mutex::default(),
             removal: OnceLock::new(),
-            reports: Reports::default(),
         }
     }
 

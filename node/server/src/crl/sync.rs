@@ -77,7 +77,7 @@ impl SyncTask {
 
     async fn exchange(&self, observed: &AppliedState, primary: &Datacenter) -> Result<(), StepError> {
         let state = &observed.state;
-        let wan = &self.context.wan;
+        let wan = &self.context.federation.wan;
         let [local_revision, primary_revision] =
             self.synced.each_ref().map(|revision| revision.swap(0, Ordering::Relaxed));
         let revision = if local_revision == state.crl_inventory_revision().0 { primary_revision } else { 0 };

@@ -99,7 +99,7 @@ impl UnlistedMembersTask {
         }
 
         let mut listed = BTreeSet::new();
-        for name in &self.context.search.configured {
+        for name in &self.context.cluster.peer_discovery.configured {
             // A formation waits while a name does not resolve.
             listed.extend(resolve(&*self.network, self.listen, name).await.ok()?);
         }
@@ -139,7 +139,7 @@ impl Task for UnlistedMembersTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let unlisted = self.find(&observed.state).await.unwrap_or_default();
-            *self.context.reports().unlisted_members.lock() = unlisted;
+            *self.context.status.reports.unlisted_members.lock() = unlisted;
             Ok(Step::Idle(LOOKUP_INTERVAL))
         }
         .boxed()

@@ -24,6 +24,7 @@ use futures::future::{BoxFuture, FutureExt};
 
 use crate::{
     context::ServerContext,
+    federation::FederationContext,
     reconciler::{Step, StepError, Task, TaskScope, propose},
 };
 
@@ -34,16 +35,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn fetch_report(
-    context: &ServerContext,
+    federation: &FederationContext,
     datacenter: &Datacenter,
 ) -> Result<SwitchoverReport, WanError> {
-    let server = context.wan.connect_any(datacenter).await?;
+    let server = federation.wan.connect_any(datacenter).await?;
     let mut client = CallsClient::new(server.channel.clone());
 
     let result =
         call_with_timeout(RESPONSE_TIMEOUT, ReportSwitchoverRequest {}, |request| client.report_switchover(request))
             .await;
-    let response = result.map_err(|status| context.wan.handle_failure(&server, &status))?;
+    let response = result.map_err(|status| federation.wan.handle_failure(&server, &status))?;
 
     report_from_wire(response)
         .map_err(|error| WanError::Unreadable { datacenter: datacenter.name.clone(), reason: error.to_string() })
@@ -52,21 +53,21 @@ pub(crate) async fn fetch_report(
 /// Has `secondary` connect to `target`, and returns that attempt's error. Replication does not use this path, so a
 /// firewall may block it unnoticed.
 pub(crate) async fn request_probe(
-    context: &ServerContext,
+    federation: &FederationContext,
     secondary: &Datacenter,
     target: &Name,
 ) -> Result<Option<String>, WanError> {
-    let server = context.wan.connect_any(secondary).await?;
+    let server = federation.wan.connect_any(secondary).await?;
     let mut client = CallsClient::new(server.channel.clone());
 
     let request = ProbeDatacenterRequest { datacenter: target.to_string() };
     let result = call_with_timeout(PROBE_TIMEOUT, request, |request| client.probe_datacenter(request)).await;
-    result.map(|response| response.error).map_err(|status| context.wan.handle_failure(&server, &status))
+    result.map(|response| response.error).map_err(|status| federation.wan.handle_failure(&server, &status))
 }
 
 /// Returns why this server cannot connect to the datacenter, or `None` if it can.
-pub async fn connection_error(context: &ServerContext, datacenter: &Datacenter) -> Option<String> {
-    fetch_report(context, datacenter).await.err().map(|error| error.to_string())
+pub async fn connection_error(federation: &FederationContext, datacenter: &Datacenter) -> Option<String> {
+    fetch_report(federation, datacenter).await.err().map(|error| error.to_string())
 }
 
 /// Reattaches this secondary if its `primary` has completed a switchover.
@@ -79,7 +80,7 @@ pub(crate) async fn reattach_if_primary_moved(
         return Ok(());
     }
 
-    let report = fetch_report(context, primary).await?;
+    let report = fetch_report(&context.federation, primary).await?;
     match report.in_phase(SwitchoverPhase::Reattached).zip(report.primary.as_ref()) {
         Some((id, target)) => reattach(context, id, target).await,
         None => Ok(()),
@@ -118,7 +119,7 @@ impl Task for SwitchoverTask {
             let target = observed.state.federation().datacenter(&id.to).ok_or("the target is not a member")?;
 
             // Reattaching deletes this datacenter's copy of the root key.
-            let report = fetch_report(&self.0, target).await?;
+            let report = fetch_report(&self.0.federation, target).await?;
             if report.in_phase(SwitchoverPhase::Confirmed) != Some(id) {
                 return Ok(Step::Idle(POLL_INTERVAL));
             }

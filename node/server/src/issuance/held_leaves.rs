@@ -42,7 +42,7 @@ pub async fn report_held_leaves(context: &ServerContext, leaves: &LeafCache) {
 
 /// Always includes the active root, so that renewals are expected until this server has seen an activation.
 fn renewed_roots(context: &ServerContext, state: &State, leaves: &LeafCache) -> BTreeSet<KeyId> {
-    let listeners = context.linkerd.iter().map(|linkerd| &linkerd.leaf).chain(&context.bundle_leaf);
+    let listeners = context.issuance.linkerd.iter().map(|linkerd| &linkerd.leaf).chain(&context.federation.bundle_leaf);
 
     let mut roots = leaves.roots();
     roots.extend(listeners.filter_map(|leaf| leaf.root(state)));

@@ -58,7 +58,7 @@ impl Task for JwtKeyTask {
 
     fn step(&self, _observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let Err(error) = self.context.svids.keys.publish_if_due().await else {
+            let Err(error) = self.context.issuance.jwt_svids.keys.publish_if_due().await else {
                 self.consecutive_failures.store(0, Ordering::Relaxed);
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };

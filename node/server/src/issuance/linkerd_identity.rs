@@ -32,7 +32,7 @@ impl LinkerdListener {
 }
 
 fn identity(context: &ServerContext) -> Result<Identity, StepError> {
-    let linkerd = context.linkerd.as_ref().ok_or("the Linkerd identity listener is not enabled")?;
+    let linkerd = context.issuance.linkerd.as_ref().ok_or("the Linkerd identity listener is not enabled")?;
     let namespace = &linkerd.settings.namespace;
     let trust_domain = context.identity.trust_domain.as_str();
     Ok(Identity::LinkerdDns(linkerd.name(LINKERD_SERVICE, namespace, trust_domain)?.into_linkerd()?))

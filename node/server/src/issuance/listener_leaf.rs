@@ -103,7 +103,7 @@ impl Task for ListenerLeafTask {
 
 impl ListenerLeafTask {
     async fn renew_if_due(&self, state: &State) -> Result<Step, StepError> {
-        if self.context.issuance_service.issuer().is_none() {
+        if self.context.issuance.service.issuer().is_none() {
             return Ok(Step::Idle(ISSUER_POLL_INTERVAL));
         }
 
@@ -120,8 +120,8 @@ impl ListenerLeafTask {
     async fn renew(&self) -> Result<Step, StepError> {
         let context = &self.context;
         let identity = (self.leaf.identity)(context)?;
-        let key = context.key_factory.generate(KeyKind::EcP256)?;
-        let signer = context.key_factory.signer(&key)?;
+        let key = context.issuance.key_factory.generate(KeyKind::EcP256)?;
+        let signer = context.issuance.key_factory.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
 
         let request = IssueRequest {
@@ -132,7 +132,7 @@ impl ListenerLeafTask {
             ttl: None,
             dns_names: DnsNameSelection::Requested,
         };
-        let issued = context.issuance_service.issue(request).await?;
+        let issued = context.issuance.service.issue(request).await?;
 
         let chain_pem = chain_pem(&issued.certificate, &issued.chain);
         self.leaf.tls_identity.set_credential(&ServerCredential { key, chain_pem })?;

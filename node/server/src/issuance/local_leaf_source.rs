@@ -39,7 +39,7 @@ impl LocalLeafSource {
         let own = &self.0.identity;
         let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         IssueRequest {
-            subject: LeafSubject::NewKey { factory: self.0.key_factory.clone(), kind: LEAF_KEY_KIND, id },
+            subject: LeafSubject::NewKey { factory: self.0.issuance.key_factory.clone(), kind: LEAF_KEY_KIND, id },
             holder: HolderId::Server(own.node),
             // A new leaf supersedes the previous one in the same slot, so each token gets its own slot.
             slot: Some(token.accessor.to_string()),
@@ -55,7 +55,7 @@ impl LeafSource for LocalLeafSource {
         async move {
             let found = self.0.replica.state().state.access().acl().token(token, self.now()).cloned();
             let token = found.ok_or_else(IssueError::token_not_found)?;
-            let issued = self.0.issuance_service.issue(self.request(token, service)).await?;
+            let issued = self.0.issuance.service.issue(self.request(token, service)).await?;
 
             let RecordedLeaf { issuance, certificate, key, chain, index, named_at, .. } = issued;
             let key = key.expect("the request was for a new key");
@@ -82,7 +82,7 @@ impl LeafSource for LocalLeafSource {
     fn is_authorized(&self, token: AccessorId, service: &Name) -> bool {
         let applied = self.0.replica.state();
         let Some(token) = applied.state.access().acl().token(token, self.now()) else { return false };
-        !applied.state.is_stale(token, self.now(), self.0.token_staleness_max)
+        !applied.state.is_stale(token, self.now(), self.0.settings.token_staleness_max)
             && applied.state.authorizer(token).service_write(service)
             && !applied.state.access().is_namespace_deleted(service.namespace())
     }
@@ -112,7 +112,7 @@ impl LeafSource for LocalLeafSource {
         let is_revoked = state.revocation().revoked_leaves().find_by_serial(&leaf.serial).is_some();
         let is_postdated = state.cluster().clock().is_postdated(leaf.not_before, self.now());
 
-        let window = early_renewal_window(state, &leaf.issuer, self.0.renewals_per_second);
+        let window = early_renewal_window(state, &leaf.issuer, self.0.settings.renewals_per_second);
         leaf.renew_within(is_revoked || is_postdated, names_record.map(|record| record.modified), window)
     }
 

@@ -68,7 +68,7 @@ impl Task for CatalogNodesTask {
 impl CatalogNodesTask {
     async fn update_nodes(&self, state: &State) -> Result<(), StepError> {
         let context = &self.0;
-        let changes = plan(state, context.now(), context.presence.is_established_leader(&context.replica));
+        let changes = plan(state, context.now(), context.cluster.presence.is_established_leader(&context.replica));
         if changes.is_empty() {
             return Ok(());
         }

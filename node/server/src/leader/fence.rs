@@ -36,6 +36,7 @@ use tonic::{Code, Status, transport::Channel};
 use crate::{
     context::ServerContext,
     reconciler::{Step, StepError, Task, TaskScope},
+    status::StatusContext,
 };
 
 /// The leader task that fences lost servers.
@@ -97,17 +98,17 @@ impl Task for SecondPrimaryTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             if observed.state.recovery().awaited_handbacks().next().is_none() {
-                self.0.reports().other_primaries.lock().clear();
+                self.0.status.reports.other_primaries.lock().clear();
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
 
             let state = &observed.state;
-            let mut promoted = promoted_secondaries(&*self.0.others, state).await;
+            let mut promoted = promoted_secondaries(&*self.0.federation.forwarder, state).await;
             for name in promoted.extract_if(.., |name| state.federation().forbidden_promotions().contains(name)) {
-                self.0.reports().refused_claims.record_received(state, &name, ClaimRefusal::Forbidden);
+                self.0.status.reports.refused_claims.record_received(state, &name, ClaimRefusal::Forbidden);
             }
 
-            *self.0.reports().other_primaries.lock() = promoted;
+            *self.0.status.reports.other_primaries.lock() = promoted;
             Ok(Step::Idle(DIAL_INTERVAL))
         }
         .boxed()
@@ -121,8 +122,10 @@ impl FencePort for ServerContext {
 
     fn configured_addresses<'a>(&'a self, lost: &'a LostServers) -> BoxFuture<'a, Vec<String>> {
         match lost {
-            LostServers::Own(_) => ready(self.search.configured.clone()).boxed(),
-            LostServers::Primary(_, cluster) => self.search.unverified_wan_addresses_of(*cluster).boxed(),
+            LostServers::Own(_) => ready(self.cluster.peer_discovery.configured.clone()).boxed(),
+            LostServers::Primary(_, cluster) => {
+                self.cluster.peer_discovery.unverified_wan_addresses_of(*cluster).boxed()
+            }
         }
     }
 }
@@ -145,7 +148,7 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
         LostServers::Primary(_, cluster) => (*cluster, NodeId(u64::MAX)),
     };
 
-    let dialer = context.search.dialer.clone();
+    let dialer = context.cluster.peer_discovery.dialer.clone();
     let address = address.to_owned();
     let dial = move || {
         let dialer = dialer.clone();
@@ -164,21 +167,17 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
             let signature = certificate.iter().flat_map(|certificate| certificate.signature.clone()).collect();
             ClusterClient::new(channel).fence(FenceRequest { first_node_id: first_node.0, signature }).await.map(drop)
         }
-        LostServers::Primary(..) => claim_promotion(context, lost, channel).await,
+        LostServers::Primary(..) => claim_promotion(&context.status, lost, channel).await,
     };
     result.map_err(NoticeError::Request)
 }
 
 /// Reports this datacenter's promotion to the old primary, and records a refusal for `carrack status`.
-async fn claim_promotion(
-    context: &ServerContext,
-    former_primary: &LostServers,
-    channel: Channel,
-) -> Result<(), Status> {
-    let claims = &context.reports().refused_claims;
+async fn claim_promotion(status: &StatusContext, former_primary: &LostServers, channel: Channel) -> Result<(), Status> {
+    let claims = &status.reports.refused_claims;
 
     let result = ReportsClient::new(channel).supersede(SupersedeRequest {}).await;
-    if result.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+    if result.as_ref().is_err_and(|refusal| refusal.code() == Code::PermissionDenied) {
         claims.record_sent(former_primary);
     }
 

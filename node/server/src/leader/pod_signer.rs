@@ -22,7 +22,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{context::ServerContext, status::reports::workers::WorkerProblem};
+use crate::{
+    context::ServerContext,
+    status::{StatusContext, reports::workers::WorkerProblem},
+};
 
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -102,7 +105,8 @@ async fn serve(context: Arc<ServerContext>, method: Arc<AuthMethod>) {
     };
     let Some(signer) = settings.signer.clone() else { return bundle::unregister(&context, &method).await };
 
-    let client = SignerClient { kubernetes: context.kubernetes.clone(), method: method.name.clone(), settings, signer };
+    let client =
+        SignerClient { kubernetes: context.login.kubernetes.clone(), method: method.name.clone(), settings, signer };
     let signer = PodSigner { context, method, client };
     tokio::join!(signer.publish_bundles(), signer.serve_requests());
 }
@@ -114,8 +118,8 @@ struct ErrorReporter {
 }
 
 impl ErrorReporter {
-    fn new(context: &ServerContext, method: &AuthMethod) -> Self {
-        Self { method: method.name.clone(), problem: context.reports().pod_signers.register() }
+    fn new(status: &StatusContext, method: &AuthMethod) -> Self {
+        Self { method: method.name.clone(), problem: status.reports.pod_signers.register() }
     }
 
     fn set(&self, error: impl Display) {

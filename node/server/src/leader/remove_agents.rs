@@ -42,7 +42,9 @@ impl Task for RemoveAgentsTask {
             let now = self.context.now();
 
             // After an outage of the servers, the agents first need time to reconnect.
-            if !self.context.presence.is_established_leader(replica) || state.cluster().clock().is_unreliable(now) {
+            if !self.context.cluster.presence.is_established_leader(replica)
+                || state.cluster().clock().is_unreliable(now)
+            {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
 

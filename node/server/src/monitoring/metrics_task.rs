@@ -49,7 +49,10 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
         context.metrics.set_federation_status(&federation_reading(&context));
         context.metrics.set_catalog_instances(context.replica.state().state.catalog().instance_count());
 
-        context.halt_timer.observe(context.replica.state().state.cluster().is_halted(), context.replica.cluster_time());
+        context
+            .issuance
+            .halt_timer
+            .observe(context.replica.state().state.cluster().is_halted(), context.replica.cluster_time());
         alerts::observe_rotation(&context, &context.replica.state().state);
 
         let mut watched = watched_certificates(&context.replica.state().state);
@@ -62,8 +65,8 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
 
         if Instant::now() >= next_agent_scan {
             let now = context.replica.cluster_time();
-            context.overdue_agents.check(&context.replica.state().state, now);
-            context.metrics.set_overdue_agents(context.overdue_agents.past_grace(now).len());
+            context.agent_feed.overdue_agents.check(&context.replica.state().state, now);
+            context.metrics.set_overdue_agents(context.agent_feed.overdue_agents.past_grace(now).len());
             context
                 .metrics
                 .set_overdue_acme_certificates(acme::monitoring::overdue_counts(&context.replica.state().state, now));
@@ -103,7 +106,7 @@ fn federation_reading(context: &ServerContext) -> FederationReading {
     }
 
     let now = context.replica.cluster_time();
-    let secondary = context.secondary.borrow();
+    let secondary = context.federation.secondary.borrow();
     let table = |table: Table| {
         let progress = applied.state.federation().replication_progress(table);
         let stream = secondary.as_ref().and_then(|secondary| secondary.streams.get(&table));

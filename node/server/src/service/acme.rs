@@ -113,7 +113,8 @@ fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, Serv
     server.entropy.fill(&mut *key);
 
     let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
-    let sealed = server.builtin.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
+    let sealed =
+        server.builtin_provider.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
     sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
 }
 

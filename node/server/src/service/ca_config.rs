@@ -319,7 +319,7 @@ fn import(
     let request =
         RootRequest { ttl: update.config.root_ttl, ..RootRequest::new(state, cluster, session.now(), "supplied") };
 
-    match session.server().builtin.import_root(&supplied, &request) {
+    match session.server().builtin_provider.import_root(&supplied, &request) {
         Ok(root) => {
             check_supplied_root(state, &root)?;
             Ok(ImportedRoot::New(Box::new(root)))

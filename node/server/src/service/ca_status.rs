@@ -59,7 +59,7 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
     let mut status = status(state, now, &server.wait_presence())?;
 
     // Only the leader knows why a rotation step is failing.
-    if let (Some(rotation), Some(message)) = (&mut status.rotation, server.task_errors.error_for(ROTATE)) {
+    if let (Some(rotation), Some(message)) = (&mut status.rotation, server.status.task_errors.error_for(ROTATE)) {
         rotation.waits.push(message.clone());
         rotation.wait_details.push(RotationWait { kind: WaitKind::StepFailed, message, ..RotationWait::default() });
     }
@@ -71,7 +71,7 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
     status.trust_problems = Some(roots.chain(others.map(|problem| problem.message)).collect());
 
     status.leader = remote_leader_name(server, state);
-    status.halt_unknown = halt_unknown_reason(state, now, server.halt_staleness_max);
+    status.halt_unknown = halt_unknown_reason(state, now, server.settings.halt_staleness_max);
     Ok(status)
 }
 

@@ -152,7 +152,7 @@ fn find_local_server(state: &State, name: &str) -> Option<NodeId> {
 /// Returns the id of the server with this name in another datacenter. Without a current report from that datacenter,
 /// the name is looked up in the issuers that were signed for its servers.
 fn find_remote_server(session: &dyn Session, state: &State, datacenter: &Datacenter, name: &str) -> Option<NodeId> {
-    let report = session.server().reports().current(datacenter, session.now());
+    let report = session.server().status.reports.current(datacenter, session.now());
     let member = report.into_iter().flat_map(|report| report.servers).find(|server| server.node_name == name);
     member.map(|server| NodeId(server.node_id)).or_else(|| {
         // The common name is `carrack issuer DATACENTER/SERVER KEY`. Node ids only increase, so the highest id is the

@@ -55,7 +55,7 @@ async fn find_certificates_in_use(session: &dyn Session, state: &State, id: KeyI
         return describe(selector.search(state, session.now()), selector.incomplete_reason(state).map(str::to_owned));
     };
 
-    match selector.search_in(&session.server().wan, secondary).await {
+    match selector.search_in(&session.server().federation.wan, secondary).await {
         Ok(leaves) => describe(leaves, None),
         Err(error) => describe(Vec::new(), Some(format!("datacenter {} was not searched: {error}", secondary.name))),
     }

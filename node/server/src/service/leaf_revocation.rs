@@ -101,7 +101,7 @@ pub async fn revoke_all(
         return Ok(report);
     }
 
-    let channels = &session.server().wan;
+    let channels = &session.server().federation.wan;
     let searches =
         join_all(state.federation().datacenters().map(|secondary| selector.search_in(channels, secondary))).await;
     for (secondary, search) in state.federation().datacenters().zip(searches) {

@@ -21,6 +21,8 @@ mod selector_fields;
 pub mod unix;
 mod verifier;
 
+use std::sync::Arc;
+
 use carrack_authority::{
     Command, State,
     access::{
@@ -37,16 +39,19 @@ use carrack_authority::{
 use carrack_client::{acl::LoginRequest, value::Secret};
 use carrack_integrations::auth::{
     binding_rules::BindingGrant,
+    jwt::key_cache::JwksCache,
     kubernetes::{
-        TOKEN_BYTES_MAX,
+        Kubernetes, TOKEN_BYTES_MAX,
         account::{Account, LOGIN_DESCRIPTION},
     },
+    selector_cache::SelectorCache,
 };
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
 use self::{
     dry_run::{RuleEvaluation, evaluate_rules, no_grant_error},
+    oidc::SignInService,
     verifier::{Platform, VerifiedIdentity},
 };
 use crate::service::{ServiceError, Session, SessionView, acl::tokens::with_namespace, parse_namespace, random_uuid};
@@ -54,6 +59,17 @@ use crate::service::{ServiceError, Session, SessionView, acl::tokens::with_names
 /// Maximum size of a login request's `Meta` as JSON. It is stored in the token's description after a fixed prefix, so
 /// it must fit in the remaining space.
 const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - LOGIN_DESCRIPTION.len() - 2;
+
+/// The clients and caches with which this server verifies logins.
+pub struct LoginContext {
+    /// The Kubernetes client that verifies logins of Kubernetes workloads.
+    pub kubernetes: Arc<Kubernetes>,
+    /// The keys of identity providers, which verify JWT logins.
+    pub platform_keys: JwksCache,
+    /// The provider client, state key and rate limit for people's sign-ins.
+    pub sign_in: SignInService,
+    pub selectors: SelectorCache,
+}
 
 fn bearer_token(token: Option<&Secret>) -> Result<&str, ServiceError> {
     let token = token.map(|token| token.expose().trim());

@@ -207,7 +207,7 @@ pub async fn plan(
         partner_wait,
         next_root: next_root.filter(|_| involves_external_provider(state, &request)),
         former_root_company_signed: has_parent_ca(&active_root(state)?.material),
-        renewals_per_second: Some(session.server().renewals_per_second),
+        renewals_per_second: Some(session.server().settings.renewals_per_second),
         warnings,
     })
 }
@@ -280,7 +280,8 @@ impl ValidatedOptions {
     /// Returns the formatted time that this rotation waits for federated trust domains. Fails if the request skips the
     /// wait and the feature level does not allow that.
     fn partner_wait(&self, session: &dyn Session, state: &State) -> Result<Option<String>, ServiceError> {
-        match partner_wait(state, RotationCause::Operator, session.now(), session.server().polled_refresh_hint) {
+        match partner_wait(state, RotationCause::Operator, session.now(), session.server().settings.polled_refresh_hint)
+        {
             Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
             wait => Ok(wait.map(format_go_duration)),
         }

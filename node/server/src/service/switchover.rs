@@ -16,7 +16,7 @@ use carrack_client::switchover::SwitchoverStatus;
 use futures::future::join_all;
 
 use super::{ServiceError, Session};
-use crate::{context::ServerContext, federation::switchover::fetch_report};
+use crate::federation::{FederationContext, switchover::fetch_report};
 
 /// Describes this datacenter's role and its latest switchover.
 pub async fn status(session: &dyn Session) -> Result<SwitchoverStatus, ServiceError> {
@@ -31,7 +31,7 @@ pub async fn status(session: &dyn Session) -> Result<SwitchoverStatus, ServiceEr
     let mut awaited = Vec::new();
     if state.recovery().switchover_in(SwitchoverPhase::Confirmed).is_some() {
         let secondaries = state.federation().datacenters();
-        let results = join_all(secondaries.map(|secondary| awaited_name(context, state, secondary))).await;
+        let results = join_all(secondaries.map(|secondary| awaited_name(&context.federation, state, secondary))).await;
         awaited.extend(results.into_iter().flatten());
     }
 
@@ -47,13 +47,13 @@ pub async fn status(session: &dyn Session) -> Result<SwitchoverStatus, ServiceEr
 }
 
 /// Returns the secondary's name if it does not replicate from this primary yet.
-async fn awaited_name(context: &ServerContext, state: &State, secondary: &Datacenter) -> Option<String> {
+async fn awaited_name(federation: &FederationContext, state: &State, secondary: &Datacenter) -> Option<String> {
     if state.recovery().awaits_handback(&secondary.name) {
         return Some(secondary.name.to_string());
     }
 
     // A firewall may admit only the secondary's own connections. Its handback then has to suffice.
-    let report = fetch_report(context, secondary).await.ok()?;
+    let report = fetch_report(federation, secondary).await.ok()?;
 
     // A reattachment resets the cursors. They need not be current, because a busy primary is always ahead.
     let mut unsynced = report.cursors.iter().filter(|(_, cursor)| cursor.revision == Revision(0));
@@ -66,5 +66,7 @@ async fn read_report(session: &dyn Session, state: &State, name: &Name) -> Resul
         return Err(ServiceError::NotFound(format!("there is no datacenter `{name}`: see `carrack federation list`")));
     };
 
-    fetch_report(session.server(), datacenter).await.map_err(|error| ServiceError::Unavailable(error.to_string()))
+    fetch_report(&session.server().federation, datacenter)
+        .await
+        .map_err(|error| ServiceError::Unavailable(error.to_string()))
 }

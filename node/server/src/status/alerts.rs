@@ -26,7 +26,7 @@ use carrack_authority::{
 };
 
 use super::{meshes, waits::descriptions::describe};
-use crate::{context::ServerContext, leader::rotate::ROTATE};
+use crate::{agent_feed::AgentFeedContext, context::ServerContext, leader::rotate::ROTATE};
 
 /// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
 /// minutes.
@@ -49,7 +49,8 @@ fn primary(state: &State) -> Option<&Datacenter> {
 /// Returns the compromised and tainted roots in this datacenter's trust bundle.
 pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAlert> {
     // A compromised root never becomes safe again, so even an outdated report is used.
-    let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.cluster_time()));
+    let report =
+        primary(state).and_then(|primary| context.status.reports.latest(primary, context.replica.cluster_time()));
 
     let bundle = state.roots().mesh().bundle();
     let alerts = bundle.iter().filter_map(|root| {
@@ -219,8 +220,8 @@ pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
 }
 
 /// Returns a problem if an agent of this server knows of a revocation that this datacenter has lost.
-pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String> {
-    let (agent, root) = context.agents.disputed_root(|id| state.roots().mesh().find(id).is_some())?;
+pub fn lost_revocation(agent_feed: &AgentFeedContext, state: &State) -> Option<String> {
+    let (agent, root) = agent_feed.agents.disputed_root(|id| state.roots().mesh().find(id).is_some())?;
     let is_active = state.roots().mesh().active().is_some_and(|active| active.material.id == root);
     let rotate = if is_active { "`carrack ca rotate --without-cross-signing`, and then " } else { "" };
     Some(format!(
@@ -236,10 +237,10 @@ pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String>
 pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (RotationPlan, Timestamp) {
     let now = context.replica.cluster_time();
     let absent: BTreeSet<NodeId> =
-        context.peer_health.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
+        context.cluster.peer_health.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
     let plan = rotate(state, now, &Presence { absent_servers: absent, ..context.wait_presence() });
 
-    let mut held_at = context.reports().rotation_held_at.lock();
+    let mut held_at = context.status.reports.rotation_held_at.lock();
     if is_waiting_intentionally(&plan.waits) {
         *held_at = now;
     }
@@ -257,13 +258,13 @@ fn is_waiting_intentionally(waits: &[Wait]) -> bool {
 pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String> {
     let now = context.replica.cluster_time();
     if let Some(primary) = primary(state) {
-        let problem = context.reports().current(primary, now)?.stalled_rotation?;
+        let problem = context.status.reports.current(primary, now)?.stalled_rotation?;
         return Some(format!("in the primary datacenter {}, {problem}", primary.name));
     }
 
     let error = match context.replica.status().reachable_leader {
-        Some(leader) if leader != context.identity.node => context.reports().rotation_error_of(leader),
-        _ => context.task_errors.error_for(ROTATE),
+        Some(leader) if leader != context.identity.node => context.status.reports.rotation_error_of(leader),
+        _ => context.status.task_errors.error_for(ROTATE),
     };
     let Some(rotation) = state.roots().rotation() else {
         return error.map(|error| format!("the root rotation is stalled and has not started: {error}"));

@@ -48,7 +48,7 @@ pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) 
         state.cluster().primary().is_none().then(|| last_report_at(state, other))
     };
 
-    let report = context.reports().latest(other, context.now());
+    let report = context.status.reports.latest(other, context.now());
     recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
 }
 
@@ -89,12 +89,12 @@ pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntr
     let live = state.issuance().issuers().filter(is_live);
     let expiry = live.map(|issuer| issuer.not_after).max();
 
-    let halt_staleness_max = context.halt_staleness_max;
+    let halt_staleness_max = context.settings.halt_staleness_max;
     let halt_deadline =
         halt_staleness_max.map(|limit| state.federation().replication_progress(Table::Ca).last_contact.plus(limit));
     let until = expiry.map(|expiry| halt_deadline.map_or(expiry, |deadline| deadline.min(expiry)));
 
-    let status = context.secondary.borrow().clone();
+    let status = context.federation.secondary.borrow().clone();
     let status = status.as_ref();
     let unsigned = status.into_iter().flat_map(|status| &status.unsigned);
 
@@ -102,7 +102,7 @@ pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntr
         primary,
         issues_until: until.map(|until| until.to_string()),
         issues_for_seconds: until.map_or(0, |until| until.since(context.now()).as_secs()),
-        token_staleness_max: format_limit(context.token_staleness_max),
+        token_staleness_max: format_limit(context.settings.token_staleness_max),
         halt_staleness_max: format_limit(halt_staleness_max),
         halt_unknown: state.is_halt_unknown(context.now(), halt_staleness_max),
         streams: Table::ALL.map(|table| stream(state, status, table)).into(),
@@ -165,7 +165,7 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
             .collect();
     };
     // The other problems are consequences of the removal, and their advice would be wrong.
-    if let Some(removal) = context.reports().removal() {
+    if let Some(removal) = context.status.reports.removal() {
         return vec![Code::DatacenterRemoved.with(removal)];
     }
 

@@ -9,7 +9,7 @@ use crate::context::ServerContext;
 
 /// Lists at most one problem for each mesh, auth method and federated bundle.
 pub(super) fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
-    let kubernetes = &context.kubernetes;
+    let kubernetes = &context.login.kubernetes;
     let meshes = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state));
     let mut problems: Vec<Problem> = Code::MeshLoginFailing.each(meshes).collect();
     problems.extend(Code::MeshRequestsFailing.each(kubernetes.meshes().enabled().filter_map(|mesh| mesh.failures())));
@@ -25,7 +25,7 @@ pub(super) fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     }
 
     problems.extend(state.federation().federated_bundles().filter_map(|bundle| {
-        let error = context.bundle_errors.last_error(bundle)?;
+        let error = context.federation.bundle_fetches.last_error(bundle)?;
         let effect = if bundle.document.is_empty() {
             "SVIDs from that trust domain are not trusted yet"
         } else {

@@ -180,7 +180,7 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let (cut_off, revoked) = match state.cluster().primary().map(|name| (name, state.federation().datacenter(name))) {
         None => (cut_off_problems(state, now), revoked_root_problems(state, now)),
         Some((name, primary)) => {
-            let report = primary.and_then(|primary| context.reports().latest(primary, now)).unwrap_or_default();
+            let report = primary.and_then(|primary| context.status.reports.latest(primary, now)).unwrap_or_default();
             let locate = |problems: Vec<String>| {
                 Vec::from_iter(
                     problems

@@ -30,7 +30,7 @@ use super::{
     supplied_certificates, takeover, waits,
 };
 use crate::{
-    agent_feed::{connections::ClonedAgent, overdue_agents::OverdueAgent},
+    agent_feed::{AgentFeedContext, connections::ClonedAgent, overdue_agents::OverdueAgent},
     cluster::{clock_problems, leaderless, quorum_check::name as server_name},
     context::ServerContext,
     issuance::renewal_loops,
@@ -49,7 +49,7 @@ const OVERDUE_AGENTS_LISTED_MAX: usize = 5;
 
 /// Returns the name and the error of each failing background task.
 pub fn task_errors(context: &ServerContext, summary: &ReplicaSummary) -> Vec<(&'static str, String)> {
-    let mut errors = context.task_errors.list();
+    let mut errors = context.status.task_errors.list();
     // Drop a stale "no leader" error. The task retries only after a pause, and a leader may have been elected since.
     errors.retain(|(task, _)| *task != leaderless::NAME || summary.leader.is_none());
 
@@ -73,7 +73,9 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
         state.roots().tainted_roots().filter_map(|tainted| lingering_leaves::long_lived_under(state, tainted.root));
     problems.extend(Code::RootCompromised.each(delays));
     problems.extend(Code::NamespaceCertificatesUnrevoked.each(lingering_leaves::of_deleted_namespaces(state)));
-    problems.extend(Code::CertificatesPostdated.each(context.reports().postdated_leaves.problem(state, context.now())));
+    problems.extend(
+        Code::CertificatesPostdated.each(context.status.reports.postdated_leaves.problem(state, context.now())),
+    );
     problems.extend(Code::RenewalLoop.each(renewal_loops::problems(state, context.now())));
     problems.extend(exposure::problems(state));
     problems.extend(crate::service::crl::problems(state, context.now()));
@@ -86,7 +88,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(takeover::problems(state));
     problems.extend(Code::SwitchoverUnfinished.each(switchover::problems::in_federation(context, state)));
     problems.extend(server_problems.list(Section::Recovery));
-    problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.reports().unlisted_members())));
+    problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.status.reports.unlisted_members())));
 
     problems.extend(server_problems.list(Section::Server));
 
@@ -94,7 +96,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::AnonymousPrivileged.each(privileged_anonymous_token(state)));
     problems.extend(Code::NamespaceReferenced.each(namespace_references::problems(state)));
     problems.extend(Code::AudienceUnchecked.each(jwt_warnings::problems(state)));
-    problems.extend(Code::SelectorInvalid.each(context.selectors.problems(state)));
+    problems.extend(Code::SelectorInvalid.each(context.login.selectors.problems(state)));
 
     problems.extend(Code::ServerRefused.each(refused_servers(context, state)));
     problems.extend(Code::StateDiverged.each(context.replica.unresolved_divergence()));
@@ -106,10 +108,10 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     if clock_problems::not_yet_valid_problem(state, context.now(), &replica_status).is_none() {
         problems.extend(Code::ClusterTimeAhead.each(clock_problems::skew_warning(state, &replica_status)));
     }
-    for (node, ahead) in context.peer_health.wrong_clocks().iter() {
+    for (node, ahead) in context.cluster.peer_health.wrong_clocks().iter() {
         problems.push(Code::ClockWrong.with(clock_problems::server_clock_problem(&server_name(state, *node), *ahead)));
     }
-    problems.extend(Code::LinkSlow.each(context.peer_health.latency.problem(state)));
+    problems.extend(Code::LinkSlow.each(context.cluster.peer_health.latency.problem(state)));
     problems.extend(Code::ServerUnreachable.each(unreachable_servers(context, state, summary.leader.is_some())));
     problems.extend(federation::problems(context, state));
     problems.extend(Code::RemovalPending.each(pending_removals(&summary, state)));
@@ -132,7 +134,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
             state.cluster().members().filter_map(|member| lagging_agents_problem(state, member, context.now()));
         problems.extend(Code::AgentsLagging.each(lagging));
     }
-    problems.extend(Code::AgentCloned.each(cloned_agent_problems(context, state)));
+    problems.extend(Code::AgentCloned.each(cloned_agent_problems(&context.agent_feed, state)));
     problems.extend(Code::AgentOverdue.each(overdue_agents(context)));
     problems.extend(integration_problems::list(context, state));
 
@@ -178,7 +180,7 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
 /// Returns one problem for each server that does not respond to this server. Removal is suggested only if there is a
 /// leader. Without one, no server can be removed, and the cluster may need the unreachable server's data.
 fn unreachable_servers(context: &ServerContext, state: &State, has_leader: bool) -> Vec<String> {
-    let unreachable = context.peer_health.unreachable_servers(context.now()).into_iter();
+    let unreachable = context.cluster.peer_health.unreachable_servers(context.now()).into_iter();
     let describe = |(node, since)| {
         let name = &state.cluster().member(node)?.name;
         if let Some(not_after) = context.outdated_certificate_expiry(node) {
@@ -207,8 +209,8 @@ fn unreachable_servers(context: &ServerContext, state: &State, has_leader: bool)
 }
 
 /// Returns one problem for each cloned agent, that is, each agent key that two processes use.
-fn cloned_agent_problems(context: &ServerContext, state: &State) -> Vec<String> {
-    let cloned = context.agents.cloned_agents().into_iter();
+fn cloned_agent_problems(agent_feed: &AgentFeedContext, state: &State) -> Vec<String> {
+    let cloned = agent_feed.agents.cloned_agents().into_iter();
     let describe = |cloned: ClonedAgent| {
         let node = &state.cluster().agent_by_key(&cloned.public_key)?.node;
         let (one, other) = cloned.addresses;
@@ -223,7 +225,7 @@ fn cloned_agent_problems(context: &ServerContext, state: &State) -> Vec<String> 
 
 /// Returns problems for the agents that have stopped renewing their own certificates. Only the first few are named.
 fn overdue_agents(context: &ServerContext) -> Vec<String> {
-    let overdue = context.overdue_agents.past_grace(context.now());
+    let overdue = context.agent_feed.overdue_agents.past_grace(context.now());
     let describe = |agent: &OverdueAgent| {
         let OverdueAgent { node, until } = agent;
         let condition = match until {
@@ -278,7 +280,7 @@ fn low_disk_servers(context: &ServerContext, state: &State) -> Vec<String> {
         .disk_shortages()
         .into_iter()
         .filter_map(|(node, shortage)| Some((state.cluster().member(node)?, shortage)));
-    let unreachable = context.peer_health.unreachable_servers(context.now());
+    let unreachable = context.cluster.peer_health.unreachable_servers(context.now());
 
     let describe = |(member, shortage): (&Arc<Member>, String)| {
         if let Some((_, since)) = unreachable.iter().find(|(node, _)| *node == member.node) {

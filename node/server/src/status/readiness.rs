@@ -59,8 +59,8 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
     reasons.extend(Code::RecoveryHold.each(state.handback_hold()));
 
     let now = context.replica.cluster_time();
-    let staleness_max = context.halt_staleness_max;
-    if let Some(since) = context.halt_timer.observe(state.cluster().is_halted(), now) {
+    let staleness_max = context.settings.halt_staleness_max;
+    if let Some(since) = context.issuance.halt_timer.observe(state.cluster().is_halted(), now) {
         let primary = state.cluster().primary().filter(|_| state.cluster().is_primary_halted());
         let location = primary.map_or_else(String::new, |primary| {
             format!(" in the primary datacenter, {primary}, where issuance was halted")
@@ -85,7 +85,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
 
     if state.roots().mesh().active().is_none() {
         reasons.push(Code::NotInitialized.with("the CA has no active root yet"));
-    } else if context.issuance_service.issuer().is_none() {
+    } else if context.issuance.service.issuer().is_none() {
         reasons.push(
             Code::NoIssuer.with(format!("this server has {}", missing_issuer_reason(state, context.identity.node))),
         );

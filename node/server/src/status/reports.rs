@@ -136,7 +136,7 @@ impl Reports {
 /// Returns every server of this datacenter with its values of the settings that must match within `scope` (one
 /// datacenter or all). The settings are empty for a server that has not responded.
 fn local_servers(context: &ServerContext, state: &State, scope: Scope) -> Vec<ServerSettings> {
-    let reports = context.reports();
+    let reports = &context.status.reports;
     let peers = reports.peers.lock();
     let servers = state.cluster().members().map(|member| {
         let values = if member.node == context.identity.node {
@@ -158,10 +158,10 @@ pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
 
 /// Returns this server's report for the other servers of its datacenter.
 pub fn server_report(context: &ServerContext) -> ReportResponse {
-    let reports = context.reports();
+    let reports = &context.status.reports;
     ReportResponse {
         settings: reports.own_settings.get().cloned().unwrap_or_default(),
-        rotation_error: context.task_errors.error_for(ROTATE),
+        rotation_error: context.status.task_errors.error_for(ROTATE),
         datacenters: reports.datacenters.lock().values().cloned().collect(),
         backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
         audit_problem: context.audit.as_ref().and_then(|audit| audit.problem()),
@@ -172,15 +172,15 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         pod_signer_problem: reports.pod_signers.first(),
         second_primary_problem: second_primary_problem(context),
         refused_promotion_problem: reports.refused_claims.problem(&context.replica.state().state),
-        lost_revocation_problem: alerts::lost_revocation(context, &context.replica.state().state),
+        lost_revocation_problem: alerts::lost_revocation(&context.agent_feed, &context.replica.state().state),
         supplied_certificate_problem: supplied_certificates::problems(
             &supplied_certificates::local(context),
             context.replica.cluster_time(),
         )
         .into_iter()
         .next(),
-        agent_files_problem: context.agents.files_problem(),
-        catalog_problem: catalog::report_problem(context),
+        agent_files_problem: context.agent_feed.agents.files_problem(),
+        catalog_problem: catalog::report_problem(&context.agent_feed),
         issuing_problem: issuing_problem(context),
         key_encryption: own_key_encryption(context),
         wrapping_key_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.restart_problem()),
@@ -204,7 +204,7 @@ pub fn key_encryption(context: &ServerContext, node: NodeId) -> Option<String> {
     let backend = if node == context.identity.node {
         own_key_encryption(context)
     } else {
-        context.reports().peers.lock().get(&node)?.1.key_encryption.clone()
+        context.status.reports.peers.lock().get(&node)?.1.key_encryption.clone()
     };
     Some(backend.unwrap_or_else(|| OFF.into()))
 }
@@ -212,7 +212,7 @@ pub fn key_encryption(context: &ServerContext, node: NodeId) -> Option<String> {
 fn issuing_problem(context: &ServerContext) -> Option<String> {
     let state = &context.replica.state().state;
     let leader = context.replica.subscribe().borrow().leader;
-    let unreachable = context.peer_health.unreachable_servers(context.replica.cluster_time());
+    let unreachable = context.cluster.peer_health.unreachable_servers(context.replica.cluster_time());
     let leader = leader.filter(|leader| unreachable.iter().any(|(node, _)| node == leader));
 
     let problem = match leader.and_then(|leader| state.cluster().member(leader)) {
@@ -221,14 +221,14 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
              the leader's advertise.address",
             leader.name, leader.addresses.raft
         )),
-        None if context.issuance_service.issuer().is_some() => None,
+        None if context.issuance.service.issuer().is_some() => None,
         None => Some(format!(
             "issuance fails, because the server has {}",
             missing_issuer_reason(state, context.identity.node)
         )),
     };
 
-    let mut since = context.reports().not_issuing_since.lock();
+    let mut since = context.status.reports.not_issuing_since.lock();
     if problem.is_none() {
         *since = None;
         return None;
@@ -243,8 +243,14 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
 
 fn second_primary_problem(context: &ServerContext) -> Option<String> {
     let state = &context.replica.state().state;
-    let name =
-        context.reports().other_primaries.lock().iter().find(|name| state.recovery().awaits_handback(name)).cloned()?;
+    let name = context
+        .status
+        .reports
+        .other_primaries
+        .lock()
+        .iter()
+        .find(|name| state.recovery().awaits_handback(name))
+        .cloned()?;
     context.replica.status().leadership.is_ready_leader().then(|| {
         format!(
             "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \
@@ -279,7 +285,7 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         report.meshes_with_revoked_root = meshes::revoked_root_problems(state, now);
         report.unfinished_switchover = switchover::problems::unfinished(state, now);
     } else {
-        report.post_quantum = Some(post_quantum::readiness(context, state, post_quantum::REPORTED_RECORDS_MAX));
+        report.post_quantum = Some(post_quantum::readiness(&context.login, state, post_quantum::REPORTED_RECORDS_MAX));
         waits::add_to_report(context, state, &mut report);
     }
     report

@@ -19,7 +19,7 @@ use carrack_integrations::auth::kubernetes::settings::Settings;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
-use crate::context::ServerContext;
+use crate::{context::ServerContext, service::login::LoginContext};
 
 /// The supplied certificates in the replicated state. They are parsed again only when their records change.
 #[derive(Default)]
@@ -31,14 +31,14 @@ pub fn stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificate>
     let revisions =
         Vec::from_iter(tables.into_iter().chain(state.access().logins().methods().map(|method| method.modified)));
 
-    let mut cached = context.reports().stored_certificates.0.lock();
+    let mut cached = context.status.reports.stored_certificates.0.lock();
     if cached.0 != revisions {
-        *cached = (revisions, parse_stored(context, state));
+        *cached = (revisions, parse_stored(&context.login, state));
     }
     cached.1.clone()
 }
 
-fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificate> {
+fn parse_stored(login: &LoginContext, state: &State) -> Vec<WatchedCertificate> {
     let sorted = |certificates: &[Der]| {
         let mut periods =
             Vec::from_iter(certificates.iter().filter_map(|certificate| validity(certificate.as_bytes())));
@@ -67,7 +67,7 @@ fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificat
 
         // `status` reports settings that are unreadable.
         let settings = Settings::from_stored(&method.config).ok().filter(|_| method.kind == KUBERNETES);
-        let expiry = settings.and_then(|settings| context.kubernetes.reviewer_token_expiry(&method.name, &settings));
+        let expiry = settings.and_then(|settings| login.kubernetes.reviewer_token_expiry(&method.name, &settings));
         watched.extend(
             expiry.map(|expiry| WatchedCertificate::for_token(CertificateKind::ReviewerToken, &method.name, expiry)),
         );

@@ -61,7 +61,7 @@ fn remote_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
 
     // An unreachable secondary is reported separately, and its last report may never be replaced.
     for secondary in state.federation().datacenters() {
-        let Some(report) = context.reports().current(secondary, context.now()) else { continue };
+        let Some(report) = context.status.reports.current(secondary, context.now()) else { continue };
         let locate =
             |message: &String| format!("in datacenter {0}, {message} (run the commands in {0})", secondary.name);
 

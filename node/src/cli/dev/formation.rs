@@ -239,7 +239,7 @@ fn is_ready(server: &Server, count: usize) -> bool {
 
     context.replica.status().leadership.membership.voters.len() == count
         && issuers >= count
-        && context.issuance_service.issuer().is_some()
+        && context.issuance.service.issuer().is_some()
         && applied.state.cluster().member(context.identity.node).is_some_and(|member| member.certificate.is_some())
 }
 
@@ -250,7 +250,7 @@ fn is_settled(server: &Server) -> bool {
     let status = context.replica.status();
     let state = &context.replica.state().state;
 
-    let can_issue = context.issuance_service.issuer().is_some() || state.cluster().is_halted();
+    let can_issue = context.issuance.service.issuer().is_some() || state.cluster().is_halted();
     let member = state.cluster().member(context.identity.node);
     let is_current = member.is_some_and(|member| member.addresses == advertised_addresses(server.config()));
     context.removal_reason().is_some() || (status.reachable_leader.is_some() && can_issue && is_current)
@@ -263,8 +263,8 @@ fn describe_unready(servers: &[Server], count: usize) -> String {
         let context: &Arc<carrack_server::context::ServerContext> = server.context();
         let status = context.replica.status();
         let errors: Vec<String> =
-            context.task_errors.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
-        let issuer_status = if context.issuance_service.issuer().is_some() {
+            context.status.task_errors.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
+        let issuer_status = if context.issuance.service.issuer().is_some() {
             "has an issuer certificate"
         } else {
             "has no issuer certificate"

@@ -71,7 +71,7 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
         let started = start_server(loaded.config.clone(), start, ports, &mut shutdown).await?;
         let Some(server) = started else { return Ok(()) };
 
-        let data = &server.context().data;
+        let data = &server.context().data_directory;
         match derived_address {
             Some(address) => data.remember_address(&address).map_err(StartError::Data)?,
             None if loaded.is_explicitly_set("advertise.address") => data.forget_address().map_err(StartError::Data)?,
@@ -240,13 +240,13 @@ fn setup(what: &'static str, source: std::io::Error) -> CliError {
 async fn wait_for_bootstrap(server: &Server) {
     let context = server.context();
     let has_issuer = async {
-        while context.issuance_service.issuer().is_none() {
+        while context.issuance.service.issuer().is_none() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
 
     if timeout(BOOTSTRAP_TIMEOUT, has_issuer).await.is_err() {
-        for (task, error) in context.task_errors.list() {
+        for (task, error) in context.status.task_errors.list() {
             tracing::error!(task, trouble = error, "the datacenter has not finished initializing");
         }
     }

@@ -27,7 +27,7 @@ impl StolenConnection {
     pub(crate) async fn open(shared: &RunContext, server: Arc<ServerContext>) -> Result<Self, String> {
         let leader = shared.oldest_leader(PRIMARY).ok_or("the primary has no leader")?;
         let dial = move || {
-            let dialer = server.search.dialer.clone();
+            let dialer = server.cluster.peer_discovery.dialer.clone();
             let address = format!("{leader}:{WAN_PORT}");
             async move { dialer.dial_unverified(&address).await.map(|(stream, _)| stream) }.boxed()
         };

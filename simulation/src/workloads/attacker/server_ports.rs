@@ -98,7 +98,7 @@ impl Attacker {
             ttl: FORGED_TTL,
             serial: Serial::from_random([8; 20]),
         };
-        let certificate = key_holder.builtin.sign_server(&root, &to_sign).ok()?;
+        let certificate = key_holder.builtin_provider.sign_server(&root, &to_sign).ok()?;
         let presented = certified_key([&certificate.der, &root.material.certificate], &LeafKey(key));
 
         let result = timeout(GRPC_TIMEOUT, self.call(ServerPort::Raft, &host, Some(presented))).await;

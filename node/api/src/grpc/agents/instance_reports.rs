@@ -72,7 +72,7 @@ impl AgentsService {
             read.map_err(|_| Status::deadline_exceeded("the server did not receive the whole report in time"))?;
         let (report, permit) = read.inspect_err(|status| {
             if status.code() == Code::InvalidArgument {
-                record_invalid_report(&self.context, agent, status.message());
+                record_invalid_report(&self.context.agent_feed, agent, status.message());
             }
         })?;
 

@@ -111,14 +111,14 @@ impl AgentStream {
         mut requests: Streaming<FollowRequest>,
     ) -> impl Stream<Item = Result<StreamMessage, Status>> + Send + 'static {
         stream! {
-            let mut shared_messages = self.context.shared_messages.clone();
+            let mut shared_messages = self.context.agent_feed.shared_messages.clone();
             let mut stopped = self.context.stopped.clone();
             let mut bundle = BundleSubscription::default();
             let mut crls = CrlCursor::default();
             let mut revoked = RevokedCursor::default();
             let mut wants_deltas = false;
             let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
-            let mut subscriptions = self.context.topics.register_stream();
+            let mut subscriptions = self.context.agent_feed.topics.register_stream();
             subscriptions.set_pod(self.pod.clone());
             let mut lookups = TokenLookups::new(self.lookups.clone());
             let mut readable = ReadableTopics::default();

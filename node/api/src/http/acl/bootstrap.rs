@@ -45,7 +45,7 @@ pub(crate) async fn bootstrap(request: RequestContext, body: BootstrapRequest) -
     let command = Command::BootstrapAcl { token: token.clone(), reset };
     let proposed = request.propose(command).await?;
 
-    if let Err(error) = request.api_state.context.data.delete_bootstrap_files() {
+    if let Err(error) = request.api_state.context.data_directory.delete_bootstrap_files() {
         log::warn!(
             error = format_chain(&error),
             "cannot delete the ACL bootstrap secret or reset file from the data directory: delete it manually"
@@ -63,7 +63,7 @@ fn require_operator(request: &RequestContext) -> Result<(), HttpError> {
         return Ok(());
     }
 
-    let stored = request.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;
+    let stored = request.api_state.context.data_directory.bootstrap_secret().map_err(data_directory_error)?;
     let presented = request.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
     let is_equal = |(stored, presented): (Uuid, Uuid)| bool::from(stored.as_bytes().ct_eq(presented.as_bytes()));
     if stored.zip(presented).is_some_and(is_equal) {
@@ -81,7 +81,13 @@ fn require_operator(request: &RequestContext) -> Result<(), HttpError> {
 /// directory.
 fn read_reset_index(request: &RequestContext, bootstrapped: Revision) -> Result<u64, HttpError> {
     let refused = || HttpError::from(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
-    let text = request.api_state.context.data.bootstrap_reset().map_err(data_directory_error)?.ok_or_else(refused)?;
+    let text = request
+        .api_state
+        .context
+        .data_directory
+        .bootstrap_reset()
+        .map_err(data_directory_error)?
+        .ok_or_else(refused)?;
     let text = text.trim_start_matches('\u{feff}').trim();
 
     match text.parse() {

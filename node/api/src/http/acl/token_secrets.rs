@@ -48,8 +48,9 @@ fn generate_key(request: &RequestContext, state: &State) -> Result<Box<TokenSecr
     context.entropy.fill(&mut *key);
 
     let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
-    let sealed =
-        context.builtin.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
+    let sealed = context
+        .builtin_provider
+        .seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
     let sealed = sealed.map_err(|error| HttpError::Internal(format_chain(&error)))?;
     Ok(Box::new(TokenSecretKey { id: random_uuid(&request.api_state.context), sealed, modified: Default::default() }))
 }

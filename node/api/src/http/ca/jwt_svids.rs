@@ -52,7 +52,8 @@ pub(crate) async fn sign(request: RequestContext, body: JwtSvidRequest) -> Reply
     context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let accessor = request.local_view()?.token()?.accessor;
     let svid_request = SvidRequest { accessor, service, audiences, ttl };
-    let svid = context.issuance_service.sign_svid(&context.svids, svid_request).await.map_err(map_issue_error)?;
+    let svid =
+        context.issuance.service.sign_svid(&context.issuance.jwt_svids, svid_request).await.map_err(map_issue_error)?;
 
     let spiffe_id = svid.subject.to_string();
     let expires_at = svid.expires_at.to_string();
@@ -98,7 +99,7 @@ pub(crate) async fn revoke(request: RequestContext) -> Reply<bool> {
 
 /// `GET /.well-known/openid-configuration` (OpenID Connect Discovery 1.0, section 4)
 pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
-    let issuer = request.api_state.context.svids.issuer.as_ref().ok_or_else(|| {
+    let issuer = request.api_state.context.issuance.jwt_svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
             "`jwt.issuer` is not set on this server: set it to the https:// URL that OpenID Connect clients use \
              for discovery, without /.well-known/openid-configuration"
@@ -109,7 +110,7 @@ pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
     let view = request.local_view()?;
     let mut algorithms: Vec<&str> =
         view.state().issuance().jwt_keys().map(|key| jwk::algorithm(key.public_key.kind)).collect();
-    algorithms.push(jwk::algorithm(request.api_state.context.svids.keys.kind()));
+    algorithms.push(jwk::algorithm(request.api_state.context.issuance.jwt_svids.keys.kind()));
     algorithms.sort_unstable();
     algorithms.dedup();
 

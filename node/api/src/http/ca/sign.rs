@@ -40,7 +40,7 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
         ttl: body.ttl.non_zero(),
         dns_names: DnsNameSelection::All,
     };
-    let issued = request.api_state.context.issuance_service.issue(issue_request).await.map_err(map_issue_error)?;
+    let issued = request.api_state.context.issuance.service.issue(issue_request).await.map_err(map_issue_error)?;
 
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
     let applied = request.api_state.context.replica.state();

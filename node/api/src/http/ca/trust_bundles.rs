@@ -28,7 +28,7 @@ pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 pub(crate) async fn read_own(request: RequestContext) -> Reply<Value> {
     let view = request.local_view()?;
     super::roots::check_not_on_hold(view.state())?;
-    request.json(&own_document(view.state(), request.api_state.context.refresh_hint))
+    request.json(&own_document(view.state(), request.api_state.context.settings.refresh_hint))
 }
 
 fn own_document(state: &State, refresh_hint: Duration) -> Value {
@@ -68,7 +68,7 @@ fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBund
 
 /// `GET /v1/carrack/bundles`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<FederatedBundleEntry>> {
-    let errors = &request.api_state.context.bundle_errors;
+    let errors = &request.api_state.context.federation.bundle_fetches;
     let read = |view: &StateView| {
         let entries = view.state().federation().federated_bundles();
         let mut entries: Vec<FederatedBundleEntry> =

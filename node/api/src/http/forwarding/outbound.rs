@@ -109,7 +109,7 @@ impl ForwardableRequest {
         let timeout = forward_timeout(parameters);
         let request = ForwardedRequest { body, ..self.to_datacenter(api_state, parameters, datacenter)? };
         let is_write = route.method != Method::GET;
-        let reply = api_state.context.others.call(via, request, timeout).await;
+        let reply = api_state.context.federation.forwarder.call(via, request, timeout).await;
         let reply = reply.map_err(|error| map_call_error(error, is_write))?;
 
         if matches!(route.audit, AuditAction::Always(_)) {
@@ -155,7 +155,7 @@ impl ForwardableRequest {
     ) -> Result<Option<Response>, HttpError> {
         let _permits = api_state.forwarding.try_acquire(parameters)?;
         let probe = ForwardedRequest { body: "[".into(), ..self.to_datacenter(api_state, parameters, datacenter)? };
-        let reply = api_state.context.others.call(datacenter, probe, FORWARD_TIMEOUT).await;
+        let reply = api_state.context.federation.forwarder.call(datacenter, probe, FORWARD_TIMEOUT).await;
         let reply = reply.map_err(|error| map_call_error(error, false))?;
         Ok((reply.status != StatusCode::BAD_REQUEST).then(|| response(reply)))
     }

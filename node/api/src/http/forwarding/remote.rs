@@ -71,7 +71,8 @@ fn has_global_secret(route: &Route, body: &[u8], state: &State) -> bool {
 /// Waits until `datacenter` has replicated the primary's `table`, so that the client can read its own write there.
 pub(crate) async fn wait_for_secondary(api_state: &ApiState, datacenter: &str, table: Table) {
     let revision = api_state.context.replica.state().state.revisions().table_revision(table);
-    let waited = api_state.context.others.await_replication(datacenter, table, revision, 2 * REPLICATION_TIMEOUT);
+    let waited =
+        api_state.context.federation.forwarder.await_replication(datacenter, table, revision, 2 * REPLICATION_TIMEOUT);
     if let Err(error) = waited.await {
         log::debug!(%error, "cannot wait for a secondary to replicate a write");
     }

@@ -202,7 +202,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
 
     let context = AuthorizationContext {
         trust_domain,
-        default: request.api_state.context.default_policy,
+        default: request.api_state.context.settings.default_policy,
         revocation: query
             .serial
             .and_then(|serial| state.revocation().revoked_leaves().find_by_serial(&serial))

@@ -129,7 +129,7 @@ pub(crate) async fn check(request: RequestContext) -> Reply<CheckResponse> {
     view.caller.require(RequiredPermission::ServiceRead(&destination), view.state())?;
 
     let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
-    let default = request.api_state.context.default_policy;
+    let default = request.api_state.context.settings.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
     let allowed = decision.is_allowed && untrusted_source(&request, view.state(), &party).is_none();
     let response = request.json(&CheckResponse { allowed })?.with_freshness(view.freshness);
@@ -185,7 +185,7 @@ pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
     view.caller.require(RequiredPermission::IntentionRead(&Party::Service(destination.clone())), view.state())?;
 
     let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
-    let default = request.api_state.context.default_policy;
+    let default = request.api_state.context.settings.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, evaluated.as_ref(), default);
 
     let similar_source = similar_source(view.state(), &party, &destination);

@@ -65,7 +65,7 @@ pub(crate) const ROWS: &[&str] = &[
 
 /// `GET /v1/carrack/edges`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
-    let default = request.api_state.context.default_policy;
+    let default = request.api_state.context.settings.default_policy;
     let own_domain = &request.api_state.context.identity.trust_domain;
 
     let read = |view: &StateView| {

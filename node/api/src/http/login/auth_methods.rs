@@ -81,7 +81,7 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
     let view = request.committed_view().await?;
     view.state().cluster().require(LOGINS)?;
     let form = draft.form.clone();
-    let (method, warning) = draft.into_method(&request.api_state.context, view.state()).await?;
+    let (method, warning) = draft.into_method(&request.api_state.context.login, view.state()).await?;
 
     let expected =
         view.state().access().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();

@@ -16,8 +16,8 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Activity> {
     let activity = Activity {
         time: now.to_string(),
         issued: per_minute(issued, now),
-        denied_connections: context.denied_connections.last_hour(now),
-        denied_requests: context.denied_requests.last_hour(now),
+        denied_connections: context.status.denied_connections.last_hour(now),
+        denied_requests: context.status.denied_requests.last_hour(now),
     };
     Ok(request.json(&activity)?.with_freshness(view.freshness))
 }

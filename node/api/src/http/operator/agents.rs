@@ -69,7 +69,7 @@ pub(crate) async fn agent_token(
 /// `GET /v1/carrack/agents?after=<node>`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AgentEntry>> {
     let (view, index) = request.watched(WatchKey::Agents).await?;
-    let connected = request.api_state.context.agents.by_key();
+    let connected = request.api_state.context.agent_feed.agents.by_key();
     let entries = entries(view.state(), &connected, request.parameters.text("after").unwrap_or_default());
     Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }

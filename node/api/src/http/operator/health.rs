@@ -85,12 +85,12 @@ pub(crate) async fn agent_metrics(request: RequestContext) -> Reply<MetricsSumma
 /// Updates the gauges that are computed only when metrics are scraped.
 fn update_gauges(request: &RequestContext) {
     let api_state = &request.api_state;
-    let agents = &api_state.context.agents;
+    let agents = &api_state.context.agent_feed.agents;
     let context = &api_state.context;
     let metrics = &api_state.context.metrics;
 
     metrics.set_agent_streams(agents.stream_count(), agents.topic_count());
-    metrics.set_queue_depth(Queue::Signing, context.issuance_service.pool.waiting());
+    metrics.set_queue_depth(Queue::Signing, context.issuance.service.pool.waiting());
 
     let applied = context.replica.state();
     metrics.set_halted(applied.state.cluster().is_halted());

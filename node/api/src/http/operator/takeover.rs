@@ -52,7 +52,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     }
 
     let options = ReviewOptions { is_plan, is_without_fencing: body.without_fencing };
-    let review = promotion::review(&*context.others, state, options).await;
+    let review = promotion::review(&*context.federation.forwarder, state, options).await;
     let Promotion { root, primary, is_primary_reachable: primary_reachable } = review.map_err(|error| match error {
         PromotionError::Rejected(rejection) => rejection.into(),
         PromotionError::UnknownPrimary => HttpError::NoLeader,
@@ -118,7 +118,7 @@ pub(crate) async fn step_switchover(request: RequestContext, body: TargetStepReq
 /// Accepts a stale global token only on the server's own machine. A lost or fenced primary cannot confirm any token.
 fn check_token_staleness(request: &RequestContext, view: &StateView) -> Result<(), HttpError> {
     let is_local = request.peer.is_some_and(is_loopback) && !request.parameters.is_proxied;
-    let staleness_max = request.api_state.context.token_staleness_max;
+    let staleness_max = request.api_state.context.settings.token_staleness_max;
 
     if !is_local && view.state().is_stale(view.token()?, request.now(), staleness_max) {
         return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));

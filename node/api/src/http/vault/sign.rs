@@ -159,8 +159,11 @@ pub(crate) async fn issue(request: RequestContext, mut body: VaultSignRequest) -
         IssueError::ForeignDnsName(reason) => HttpError::BadRequest(reason),
         error => map_issue_error(error),
     };
-    let subject =
-        LeafSubject::NewKey { factory: request.api_state.context.key_factory.clone(), kind: KeyKind::EcP256, id };
+    let subject = LeafSubject::NewKey {
+        factory: request.api_state.context.issuance.key_factory.clone(),
+        kind: KeyKind::EcP256,
+        id,
+    };
     certify(&request, &options, subject, selection, explain).await
 }
 
@@ -188,7 +191,7 @@ async fn certify(
     };
 
     let now = request.now();
-    let issued = context.issuance_service.issue(issuance).await.map_err(explain)?;
+    let issued = context.issuance.service.issue(issuance).await.map_err(explain)?;
 
     let unreadable = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unreadable)?;

@@ -19,7 +19,7 @@ use crate::{
 
 impl PodSigner {
     pub(super) async fn publish_bundles(&self) {
-        let reporter = ErrorReporter::new(&self.context, &self.method);
+        let reporter = ErrorReporter::new(&self.context.status, &self.method);
         let mut backoff = RETRY;
 
         loop {
@@ -57,7 +57,7 @@ impl PodSigner {
 
 /// Stops rotations from waiting for an auth method whose signer was removed.
 pub(super) async fn unregister(context: &ServerContext, method: &AuthMethod) {
-    let reporter = ErrorReporter::new(context, method);
+    let reporter = ErrorReporter::new(&context.status, method);
     while let Err(error) = record(context, method, None).await {
         reporter.set(error);
         sleep(POLL_INTERVAL).await;

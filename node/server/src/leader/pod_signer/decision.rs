@@ -81,7 +81,7 @@ impl PodSigner {
             request_uid == request.uid()
                 && Instant::now() < *deadline
                 && leaf.issuance.identity.to_string() == id.to_string()
-                && self.context.issuance_service.issuer() == Some(leaf.issuance.issuer)
+                && self.context.issuance.service.issuer() == Some(leaf.issuance.issuer)
         });
         let certificate = match reusable {
             Some(certificate) => certificate,
@@ -117,7 +117,7 @@ impl PodSigner {
 
         let deadline = Instant::now() + RATE_LIMIT_WAIT_MAX;
         loop {
-            match self.context.issuance_service.issue(request.clone()).await {
+            match self.context.issuance.service.issue(request.clone()).await {
                 Err(IssueError::RateLimited { retry_after, .. }) if Instant::now() + retry_after < deadline => {
                     sleep(retry_after).await
                 }

@@ -25,7 +25,7 @@ impl PodSigner {
     }
 
     async fn watch(&self, queue: mpsc::Sender<RequestKey>) {
-        let reporter = ErrorReporter::new(&self.context, &self.method);
+        let reporter = ErrorReporter::new(&self.context.status, &self.method);
         let mut backoff = RETRY;
 
         loop {
@@ -87,7 +87,7 @@ impl PodSigner {
 
             // A single failure, such as a write conflict, is not worth reporting.
             if backoff != RETRY {
-                let reporter = reporter.get_or_insert_with(|| ErrorReporter::new(&self.context, &self.method));
+                let reporter = reporter.get_or_insert_with(|| ErrorReporter::new(&self.context.status, &self.method));
                 reporter.set(format_args!("the request {key} is pending: {error}"));
             }
             sleep(backoff.next_delay()).await;

@@ -13,7 +13,7 @@ use crate::{context::ServerContext, service::ServiceError};
 /// Unseals the data key. Returns `None` if the datacenter stores only digests.
 pub fn cipher(context: &ServerContext, state: &State) -> Result<Option<TokenCipher>, ServiceError> {
     let Some(key) = state.access().acl().secret_key() else { return Ok(None) };
-    let bytes = context.builtin.unseal_bytes(&key.sealed).map_err(|error| {
+    let bytes = context.builtin_provider.unseal_bytes(&key.sealed).map_err(|error| {
         let cause = format_chain(&error);
         ServiceError::Unavailable(format!("cannot unseal the key for token secrets ({cause}); retry on another server"))
     })?;

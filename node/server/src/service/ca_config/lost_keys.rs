@@ -135,7 +135,7 @@ pub async fn commit(session: &dyn Session, commands: Vec<Command>) -> Result<(),
 
 /// Checks that `pem` is the private key of `root`, and seals it to the servers.
 pub fn seal_key(session: &dyn Session, state: &State, root: &Root, pem: &str) -> Result<SealedKey, ServiceError> {
-    let builtin = &session.server().builtin;
+    let builtin = &session.server().builtin_provider;
     let id = root.material.id;
     builtin.signer_from_pem(&root.material, pem.as_bytes()).map_err(|error| {
         ServiceError::Invalid(format!("PrivateKey is not the key of root {id}: {}", format_chain(&error)))

@@ -72,7 +72,7 @@ async fn leaf_ttl_in(session: &dyn Session, secondary: &Name) -> Result<Duration
         body: Bytes::new(),
         caller: Some(AttestedCaller::Server),
     };
-    let response = session.server().others.call(secondary.as_str(), request, SECONDARY_TIMEOUT).await;
+    let response = session.server().federation.forwarder.call(secondary.as_str(), request, SECONDARY_TIMEOUT).await;
     let response = response.map_err(|error| ServiceError::Unavailable(error.to_string()))?;
 
     let status =

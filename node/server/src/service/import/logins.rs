@@ -83,7 +83,7 @@ impl Planner<'_> {
         })?;
 
         let form = draft.form.clone();
-        let mut method = draft.build(self.context, &self.state)?;
+        let mut method = draft.build(&self.context.login, &self.state)?;
         if let Some(stored) = stored {
             // Only Consul Enterprise has namespace rules, and it stores a namespace with each method.
             if text(&object, "Namespace").is_empty() && method.namespace_rules.is_empty() {

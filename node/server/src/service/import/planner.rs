@@ -162,7 +162,7 @@ impl<'a> Planner<'a> {
             );
         }
         let finding = |reason| Finding::new("setting", "default_intention_policy", reason);
-        match (export.allows_connections, self.context.default_policy.action().is_allow()) {
+        match (export.allows_connections, self.context.settings.default_policy.action().is_allow()) {
             (false, true) => self.report.conflicts.push(finding(
                 "Consul denies the connections that no intention matches, but this server allows them; set it to \
                  deny on every carrack server",

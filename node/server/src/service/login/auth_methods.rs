@@ -28,16 +28,14 @@ use super::{
     unix::UNIX,
     verifier::Platform,
 };
-use crate::{
-    context::ServerContext,
-    service::{
-        ServiceError,
-        acl::{
-            links::non_empty,
-            written_form::{self, tenancy_fields},
-        },
-        pattern_warnings,
+use crate::service::{
+    ServiceError,
+    acl::{
+        links::non_empty,
+        written_form::{self, tenancy_fields},
     },
+    login::LoginContext,
+    pattern_warnings,
 };
 
 /// The auth method type that verifies tokens with public keys.
@@ -161,14 +159,14 @@ impl MethodDraft {
     /// Builds and checks the auth method. Also returns a warning about a problem that does not prevent saving it.
     pub async fn into_method(
         self,
-        context: &ServerContext,
+        login: &LoginContext,
         state: &State,
     ) -> Result<(AuthMethod, Option<String>), ServiceError> {
         let requests_local_tokens = self.form.names_locality;
-        let method = self.build(context, state)?;
+        let method = self.build(login, state)?;
         let warning = match &*method.kind {
-            KUBERNETES => kubernetes::check_reviewer(context, &method).await?,
-            OIDC => oidc::warnings::on_write(context, &method).await?,
+            KUBERNETES => kubernetes::check_reviewer(login, &method).await?,
+            OIDC => oidc::warnings::on_write(login, &method).await?,
             _ => jwt_warnings::on_write(&method),
         };
 
@@ -182,12 +180,12 @@ impl MethodDraft {
     }
 
     /// Builds the auth method without contacting its platform.
-    pub fn build(self, context: &ServerContext, state: &State) -> Result<AuthMethod, ServiceError> {
+    pub fn build(self, login: &LoginContext, state: &State) -> Result<AuthMethod, ServiceError> {
         let Self { mut method, settings, .. } = self;
         match settings {
             PendingSettings::None => {}
-            PendingSettings::Kubernetes(settings) => settings.apply(context, state, &mut method)?,
-            PendingSettings::Oidc(settings) => settings.apply(context, state, &mut method)?,
+            PendingSettings::Kubernetes(settings) => settings.apply(login, state, &mut method)?,
+            PendingSettings::Oidc(settings) => settings.apply(login, state, &mut method)?,
         }
 
         check_namespace_rules(state, &method)?;

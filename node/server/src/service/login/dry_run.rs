@@ -50,7 +50,7 @@ pub fn evaluate_rules(
     method: &AuthMethod,
     fields: &Value,
 ) -> Vec<RuleEvaluation> {
-    evaluate_rules_in(state, &server.identity.datacenter, &server.selectors, method, fields)
+    evaluate_rules_in(state, &server.identity.datacenter, &server.login.selectors, method, fields)
 }
 
 pub(super) fn evaluate_rules_in(

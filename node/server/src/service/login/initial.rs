@@ -51,7 +51,7 @@ impl InitialAuth {
         if let Some(draft) =
             self.methods.into_iter().find(|draft| state.access().logins().method(draft.name()).is_none())
         {
-            let (method, _) = draft.into_method(context, state).await?;
+            let (method, _) = draft.into_method(&context.login, state).await?;
             let address_warning = address_warnings::for_auth_method(&method).map(|warning| warning.message);
             for warning in pattern_warnings::for_auth_method(&method).into_iter().chain(address_warning) {
                 log::warn!("acl.initial_auth_file: auth method {}: {warning}", method.name);

@@ -28,10 +28,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use crate::{
-    context::ServerContext,
-    service::{ServiceError, Session},
-};
+use crate::service::{ServiceError, Session, login::LoginContext};
 
 /// The placeholder for a reviewer token that the caller may not read. Consul uses the same text for token secrets.
 const HIDDEN: &str = "<hidden>";
@@ -198,8 +195,8 @@ impl SettingsDraft {
     }
 
     /// Stores the settings in `method`, with the reviewer token encrypted to the servers' keys.
-    pub fn apply(self, context: &ServerContext, state: &State, method: &mut AuthMethod) -> Result<(), ServiceError> {
-        let kubernetes = &context.kubernetes;
+    pub fn apply(self, login: &LoginContext, state: &State, method: &mut AuthMethod) -> Result<(), ServiceError> {
+        let kubernetes = &login.kubernetes;
         let Self { mut settings, token } = self;
 
         if settings.host.is_none() && !kubernetes.pod().is_in_cluster() {
@@ -286,8 +283,8 @@ fn check_signer(state: &State, name: &Name, settings: &Settings) -> Result<(), S
 
 /// Checks the reviewer token's permissions with Kubernetes. Fails if Kubernetes rejects the token. Returns a warning if
 /// the token has only limited permissions or Kubernetes is unreachable.
-pub async fn check_reviewer(context: &ServerContext, method: &AuthMethod) -> Result<Option<String>, ServiceError> {
-    let kubernetes = &context.kubernetes;
+pub async fn check_reviewer(login: &LoginContext, method: &AuthMethod) -> Result<Option<String>, ServiceError> {
+    let kubernetes = &login.kubernetes;
     let settings = stored_settings(method)?;
     let seconds = settings.timeout().min(CHECK_TIMEOUT).as_secs();
     let checked = Settings { timeout_seconds: Some(seconds), ..settings };
@@ -331,7 +328,7 @@ impl TokenDraft {
 
 /// Returns the warnings for an auth method that has just been written to `state`.
 pub fn warnings(session: &dyn Session, state: &State, method: &AuthMethod) -> Result<Vec<String>, ServiceError> {
-    let kubernetes = &session.server().kubernetes;
+    let kubernetes = &session.server().login.kubernetes;
     let expiry = kubernetes.expiry_warning(&method.name, &stored_settings(method)?, session.now());
     let expiry = expiry.unwrap_or_else(|error| Some(format!("the reviewer token cannot be read: {error}")));
     Ok(expiry

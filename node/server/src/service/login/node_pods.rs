@@ -35,7 +35,7 @@ pub async fn log_in_pod(session: &dyn Session, agent: &Agent, method: &str, uid:
     let view = session.committed_view().await?;
     let (settings, proven) = authorize_agent(view.state(), agent, find_method(view.state(), &name)?)?;
     let node = proven.node.clone();
-    let found = session.server().kubernetes.identify_pod(&name, &settings, (&node, &uid), session.now()).await;
+    let found = session.server().login.kubernetes.identify_pod(&name, &settings, (&node, &uid), session.now()).await;
     let pod = found.map_err(|error| match error {
         KubernetesError::TokenRejected(reason) => {
             ServiceError::PermissionDenied(format!("the auth method `{name}` refuses the pod {uid}: {reason}"))

@@ -73,7 +73,7 @@ pub fn list_methods(server: &ServerContext) -> OidcMethods {
 fn admit(session: &dyn Session) -> Result<(), ServiceError> {
     session.trail().set_actor(Actor::Unknown);
 
-    let mut rate_limit = session.server().sign_in.rate_limit.lock();
+    let mut rate_limit = session.server().login.sign_in.rate_limit.lock();
     if rate_limit.try_admit(session.trail().source.address, Instant::now()) { Ok(()) } else { Err(ServiceError::Busy) }
 }
 

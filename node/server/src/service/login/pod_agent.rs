@@ -62,7 +62,7 @@ impl From<PodAgentRefusal> for ServiceError {
 pub async fn bound_pod(session: &dyn Session, request: &LoginRequest) -> Result<(Name, ProvenPod), ServiceError> {
     let method_name = parse_method_name(request.auth_method.as_deref())?;
     let bearer = bearer_token(request.bearer_token.as_ref())?;
-    let settings = &session.server().inject;
+    let settings = &session.server().settings.inject;
 
     let view = session.committed_view().await?;
     view.state().cluster().require(POD_AGENTS)?;

@@ -147,7 +147,7 @@ impl Platform {
         let token = UnverifiedToken::parse(bearer)
             .map_err(|error| ServiceError::Invalid(format!("the BearerToken is not a valid JWT: {error}")))?;
         match self {
-            Self::Jwt(settings) => match settings.verify(&token, &server.platform_keys, || server.now()).await {
+            Self::Jwt(settings) => match settings.verify(&token, &server.login.platform_keys, || server.now()).await {
                 Ok((fields, subject)) => {
                     let subject = subject.unwrap_or_else(|| fields["value"].to_string());
                     Ok(VerifiedIdentity { fields, subject, account: None, note: None })
@@ -156,7 +156,7 @@ impl Platform {
                 Err(VerifyError::Unavailable(reason)) => Err(ServiceError::PlatformUnavailable(reason)),
             },
             Self::Kubernetes(settings) => {
-                let reviewed = server.kubernetes.authenticate(&method.name, settings, bearer).await;
+                let reviewed = server.login.kubernetes.authenticate(&method.name, settings, bearer).await;
                 Ok(VerifiedIdentity::from_kubernetes(
                     reviewed.map_err(|error| map_kubernetes_error(&method.name, &error))?,
                     settings,

@@ -103,7 +103,7 @@ fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, Servic
     let mut consumers = Vec::new();
 
     let partners = Vec::from_iter(state.federation().federated_bundles().map(|bundle| bundle.trust_domain.to_string()));
-    if !partners.is_empty() || state.roots().longest_refresh_hint().or(context.polled_refresh_hint).is_some() {
+    if !partners.is_empty() || state.roots().longest_refresh_hint().or(context.settings.polled_refresh_hint).is_some() {
         let names = if partners.is_empty() { "that poll the bundle endpoint".into() } else { partners.join(", ") };
         consumers.push(format!(
             "May break: the federated partners {names}. go-spiffe rejects the whole SPIFFE bundle as soon as the root \
@@ -111,9 +111,9 @@ fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, Servic
         ));
     }
 
-    let own = (&context.identity.datacenter, Some(readiness(context, state, RECORDS_MAX)));
+    let own = (&context.identity.datacenter, Some(readiness(&context.login, state, RECORDS_MAX)));
     let others = state.federation().datacenters().map(|other| {
-        (&other.name, context.reports().current(other, session.now()).and_then(|report| report.post_quantum))
+        (&other.name, context.status.reports.current(other, session.now()).and_then(|report| report.post_quantum))
     });
     for (name, report) in [own].into_iter().chain(others) {
         let report = report.ok_or_else(|| {

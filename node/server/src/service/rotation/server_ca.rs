@@ -44,7 +44,7 @@ pub async fn rotate(
             session.propose(Command::SetSuccessionKey(None)).await?;
         }
 
-        let command = operator_replacement(&session.server().builtin, state, session.now());
+        let command = operator_replacement(&session.server().builtin_provider, state, session.now());
         let proposed = session.propose(command.map_err(|error| ServiceError::Internal(format_chain(&*error)))?).await;
         // The leader also replaces the root after `ca revoke --server`, and may have won the race.
         if let (Err(ServiceError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {

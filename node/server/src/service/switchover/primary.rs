@@ -52,7 +52,7 @@ async fn plan(
 
     let own = &session.server().identity.datacenter;
     let others: Vec<_> = state.federation().datacenters().filter(|other| other.name != *to).collect();
-    let probes = join_all(others.iter().map(|other| request_probe(session.server(), other, to))).await;
+    let probes = join_all(others.iter().map(|other| request_probe(&session.server().federation, other, to))).await;
 
     let mut warnings = Vec::new();
     for (other, probe) in others.iter().zip(probes) {
@@ -122,7 +122,7 @@ pub async fn check_removal(session: &dyn Session, state: &State, name: &Name) ->
         state.recovery().switchover_in(SwitchoverPhase::Fenced).filter(|switchover| switchover.to == *name);
     let Some(target) = switchover.and_then(|_| state.federation().datacenter(name)) else { return Ok(()) };
 
-    if session.server().others.is_reachable(target).await {
+    if session.server().federation.forwarder.is_reachable(target).await {
         return Err(ServiceError::Conflict(format!(
             "`{name}` is running and may already be the primary; complete the switchover there, or stop its \
              servers first"

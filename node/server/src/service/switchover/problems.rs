@@ -31,7 +31,7 @@ pub fn in_federation(context: &ServerContext, state: &State) -> Option<String> {
     let Some(name) = state.cluster().primary() else { return unfinished(state, context.now()) };
 
     let primary = state.federation().datacenter(name)?;
-    context.reports().current(primary, context.now())?.unfinished_switchover
+    context.status.reports.current(primary, context.now())?.unfinished_switchover
 }
 
 /// Describes this primary's switchover, if it needs its operator.

@@ -100,7 +100,7 @@ async fn verify(
         KeySource::PrivateKey(pem) => {
             let sealed_key = Some(lost_keys::seal_key(session, state, root, pem)?);
             let with_key = Root { material: NewRoot { sealed_key, ..root.material.clone() }, ..Root::clone(root) };
-            check_signature(session, state, &*session.server().builtin, &with_key).await?;
+            check_signature(session, state, &*session.server().builtin_provider, &with_key).await?;
         }
         KeySource::Provider(settings) => {
             settings
@@ -213,8 +213,8 @@ async fn sign_test_issuer(
     let context = session.server();
     let own = &context.identity;
 
-    let key = context.key_factory.generate(KeyKind::EcP256)?;
-    let request = build_csr(&*context.key_factory.signer(&key)?, &RequestedName::Issuer(&own.trust_domain))?;
+    let key = context.issuance.key_factory.generate(KeyKind::EcP256)?;
+    let request = build_csr(&*context.issuance.key_factory.signer(&key)?, &RequestedName::Issuer(&own.trust_domain))?;
     let csr = VerifiedIssuerCsr::verify(request.as_bytes(), &CsrLimits::default())?;
 
     let (now, ttl) =

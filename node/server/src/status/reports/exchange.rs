@@ -65,21 +65,21 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
     }
 
     // Dropping the channels closes the connections to the other servers.
-    context.reports().peers.lock().clear();
+    context.status.reports.peers.lock().clear();
 }
 
 /// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future
 /// may be cancelled.
 pub async fn poll_peers(context: &ServerContext) {
     let applied = context.replica.state();
-    let peers = &context.reports().peers;
+    let peers = &context.status.reports.peers;
     peers.lock().retain(|node, _| applied.state.cluster().member(*node).is_some());
 
     let others = applied.state.cluster().members().filter(|member| member.node != context.identity.node);
     let polls = others.map(|member| async move {
         let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
         match polled.unwrap_or(Err(PollError::Timeout)) {
-            Ok((channel, report)) => context.reports().receive_from_peer(member.node, channel, report),
+            Ok((channel, report)) => context.status.reports.receive_from_peer(member.node, channel, report),
             // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
             // report.
             Err(error) => {
@@ -104,7 +104,7 @@ async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, Repo
 
 /// Returns the open channel to another server of this datacenter, or a new one.
 pub(crate) async fn channel_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
-    let open = context.reports().peers.lock().get(&member.node).map(|(channel, _)| channel.clone());
+    let open = context.status.reports.peers.lock().get(&member.node).map(|(channel, _)| channel.clone());
     match open {
         Some(channel) => Ok(channel),
         None => connect_to(context, member).await,
@@ -113,7 +113,7 @@ pub(crate) async fn channel_to(context: &ServerContext, member: &Member) -> Resu
 
 /// Connects to the gRPC port of another server of this datacenter.
 pub(crate) async fn connect_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
-    let dialer = context.search.dialer.clone();
+    let dialer = context.cluster.peer_discovery.dialer.clone();
     let address = member.addresses.grpc.clone();
     let expected = (context.identity.cluster, member.node);
 
@@ -136,7 +136,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
         let applied = context.replica.state();
         let state = &applied.state;
         let Some(primary) = state.cluster().primary().and_then(|name| state.federation().datacenter(name)) else {
-            *context.reports().removal.lock() = None;
+            *context.status.reports.removal.lock() = None;
             wait_for_progress(context, state).await;
             continue;
         };
@@ -145,7 +145,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
         let is_exchanged = is_leader && exchange(context, channels, state, primary).await;
         let is_removed =
             !is_exchanged && has_lost_contact(context, state, primary) && channels.is_unknown_to(primary).await;
-        *context.reports().removal.lock() = is_removed.then(|| removal_problem(context, primary));
+        *context.status.reports.removal.lock() = is_removed.then(|| removal_problem(context, primary));
 
         sleep(INTERVAL_MIN).await;
         wait_for_progress(context, state).await;
@@ -160,10 +160,10 @@ fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter
         return false;
     }
 
-    if let Some(status) = &*context.secondary.borrow() {
+    if let Some(status) = &*context.federation.secondary.borrow() {
         return !status.streams.values().any(|stream| stream.is_open);
     }
-    match context.reports().latest(primary, now) {
+    match context.status.reports.latest(primary, now) {
         Some(report) => now.since(Timestamp(report.received_at_ms)) > 3 * INTERVAL,
         None => now.since(last_contact) > RECORDED_CONTACT_AGE_MAX,
     }
@@ -191,7 +191,7 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
     match response.await {
         Ok(report) => {
             let awaits_handback = report.awaits_handback;
-            context.reports().receive(state, &primary.name, report, context.replica.cluster_time());
+            context.status.reports.receive(state, &primary.name, report, context.replica.cluster_time());
             if awaits_handback && let Err(error) = hand_back(context, channels, state, primary).await {
                 log::warn!(
                     error = describe(&*error),

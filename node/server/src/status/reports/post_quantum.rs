@@ -10,7 +10,7 @@ use carrack_authority::{
 };
 use carrack_proto::server::PostQuantumReadiness;
 
-use crate::context::ServerContext;
+use crate::service::login::LoginContext;
 
 /// The number of recent certificates that a periodic report examines.
 pub(super) const REPORTED_RECORDS_MAX: usize = 2000;
@@ -19,7 +19,7 @@ pub(super) const CONSUMER_KINDS_MAX: usize = 16;
 const NAMED_MAX: usize = 10;
 
 /// Examines the agents, the settings, and the latest `records_max` certificates.
-pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> PostQuantumReadiness {
+pub fn readiness(login: &LoginContext, state: &State, records_max: usize) -> PostQuantumReadiness {
     let log = state.issuance().log();
     let mut services = BTreeMap::<&str, BTreeSet<&str>>::new();
     for record in log.before(u64::MAX).take(records_max).filter(|record| log.is_in_use(record)) {
@@ -34,7 +34,7 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
 
     let mut consumers =
         Vec::from_iter(services.into_iter().filter_map(|(kind, names)| Some(format!("{kind}: {}", list(names)?))));
-    let meshes = context.kubernetes.meshes();
+    let meshes = login.kubernetes.meshes();
     consumers.extend(meshes.linkerd.as_ref().map(|_| "Linkerd proxies, which cannot verify ML-DSA".into()));
     consumers.extend(meshes.istio.as_ref().map(|_| "Istio proxies, of which ztunnel cannot verify ML-DSA".into()));
     if log.unexpired() > records_max {

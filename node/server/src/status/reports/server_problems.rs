@@ -81,7 +81,7 @@ impl<'a> ServerProblems<'a> {
 
     /// Returns one message for each selected server whose report has `field` set.
     fn reported(&mut self, field: ReportField, is_selected: impl Fn(&Member) -> bool) -> Vec<String> {
-        let mut peers = self.context.reports().peers.lock();
+        let mut peers = self.context.status.reports.peers.lock();
         let mut messages = Vec::new();
 
         for member in self.state.cluster().members().filter(|member| is_selected(member)) {

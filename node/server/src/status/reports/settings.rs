@@ -156,7 +156,7 @@ pub(super) fn select(values: &SettingValues, scope: Scope) -> SettingValues {
 pub fn mismatches(context: &ServerContext, state: &State) -> Vec<String> {
     let mut servers = local_servers(context, state, Scope::Datacenter);
     for other in state.federation().datacenters() {
-        let reported = context.reports().current(other, context.replica.cluster_time()).into_iter();
+        let reported = context.status.reports.current(other, context.replica.cluster_time()).into_iter();
         servers.extend(
             reported
                 .flat_map(|report| report.servers)

@@ -96,7 +96,7 @@ fn confirmed_halt_state(
     subject: Subject,
 ) -> Option<bool> {
     let status = current.roots().progress_of(&other.name);
-    let Some(report) = request.api_state.context.reports().current(other, request.now()) else {
+    let Some(report) = request.api_state.context.status.reports.current(other, request.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
         let status =
             status.filter(|status| request.now().since(status.received_at) <= PROGRESS_REPORT_INTERVAL + WAIT_MAX)?;

@@ -48,7 +48,7 @@ pub async fn start(
     let client_nonce_hash = hash_client_nonce(body.client_nonce.as_ref())?;
     let (request, settings) = SignInRequest::start(session, &name, namespace, body.meta).await?;
 
-    let providers = &session.server().sign_in.providers;
+    let providers = &session.server().login.sign_in.providers;
     let provider_error = |error| map_provider_error(&name, &error);
     let code_flow = providers.start_code_flow(&settings, &redirect_uri).map_err(provider_error)?;
 
@@ -77,7 +77,8 @@ pub async fn finish(session: &dyn Session, body: &CallbackRequest) -> Result<Com
 
     let settings = request.resume(session).await?;
     let response = AuthorizationResponse { code: code.expose(), issuer: body.issuer.as_deref() };
-    let exchange = server.sign_in.providers.exchange_code(&name, &settings, &flow.code_flow, response, || server.now());
+    let exchange =
+        server.login.sign_in.providers.exchange_code(&name, &settings, &flow.code_flow, response, || server.now());
     let person = exchange.await.map_err(|error| map_provider_error(&name, &error))?;
 
     complete(session, request, person).await

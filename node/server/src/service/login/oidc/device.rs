@@ -42,7 +42,7 @@ pub async fn start(
     let name = parse_method_name(body.auth_method.as_deref())?;
     let (mut request, settings) = SignInRequest::start(session, &name, namespace, body.meta).await?;
 
-    let authorization = session.server().sign_in.providers.start_device_flow(&name, &settings).await;
+    let authorization = session.server().login.sign_in.providers.start_device_flow(&name, &settings).await;
     let authorization = authorization.map_err(|error| map_provider_error(&name, &error))?;
 
     let lifetime = authorization.expires_in.min(STATE_TTL);
@@ -68,7 +68,7 @@ pub async fn poll(session: &dyn Session, body: &DevicePollRequest) -> Result<Pol
 
     let name = &state.request.method;
     let device_code = state.flow.device_code.expose();
-    let polled = server.sign_in.providers.poll_device_flow(name, &settings, device_code, || server.now()).await;
+    let polled = server.login.sign_in.providers.poll_device_flow(name, &settings, device_code, || server.now()).await;
     match polled.map_err(|error| map_provider_error(name, &error))? {
         DevicePoll::Approved(person) => {
             let sign_in = complete(session, state.request, person).await?;

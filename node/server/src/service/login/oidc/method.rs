@@ -10,14 +10,12 @@ use carrack_authority::{
 };
 use carrack_integrations::auth::oidc::{SecretError, Settings, SettingsDraft};
 
-use crate::{
-    context::ServerContext,
-    service::{
-        ServiceError,
-        login::{
-            auth_methods::{invalid_method, is_stranded},
-            find_method,
-        },
+use crate::service::{
+    ServiceError,
+    login::{
+        LoginContext,
+        auth_methods::{invalid_method, is_stranded},
+        find_method,
     },
 };
 
@@ -36,7 +34,7 @@ pub struct OidcDraft {
 
 impl OidcDraft {
     /// Stores the defaults and the settings in `method`, with the client secret encrypted to the servers' keys.
-    pub fn apply(self, context: &ServerContext, state: &State, method: &mut AuthMethod) -> Result<(), ServiceError> {
+    pub fn apply(self, login: &LoginContext, state: &State, method: &mut AuthMethod) -> Result<(), ServiceError> {
         state.cluster().require(OIDC_SIGN_IN)?;
         let former = state.access().logins().method(&method.name).filter(|former| former.kind == OIDC);
 
@@ -52,7 +50,7 @@ impl OidcDraft {
         // A write must be able to replace settings that are unreadable.
         let former_settings = former.and_then(|former| stored_settings(former).ok());
         let recipients = state.cluster().reviewer_token_recipients();
-        let sealed = context.sign_in.providers.seal(self.settings, former_settings.as_ref(), recipients);
+        let sealed = login.sign_in.providers.seal(self.settings, former_settings.as_ref(), recipients);
         let settings = sealed.map_err(|error| match error {
             SecretError::NotStored | SecretError::ClientChanged => invalid_method(error.to_string()),
             SecretError::Seal(_) | SecretError::Unseal(_) => ServiceError::Internal(error.to_string()),

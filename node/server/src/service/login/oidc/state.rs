@@ -154,7 +154,7 @@ impl<F: Flow> SignInState<F> {
 }
 
 fn state_key(server: &ServerContext) -> Result<Arc<TextKey>, ServiceError> {
-    server.sign_in.state_key.key(server).map_err(|error| {
+    server.login.sign_in.state_key.key(server).map_err(|error| {
         ServiceError::Unavailable(format!(
             "this server cannot derive the key for sign-ins: {}; try again, or use another server",
             format_chain(&error)
