@@ -73,6 +73,12 @@ mod xds {
 /// Envoy's external authorization service (`ext_authz`).
 pub mod envoy_auth {
     tonic::include_proto!("envoy.service.auth.v3");
+
+    /// The context extension that names the destination service in an authorization request, for a proxy that
+    /// serves several.
+    pub const SERVICE_EXTENSION: &str = "carrack.service";
+    /// The context extension that marks the recheck of an open connection, so that it is not counted as a new one.
+    pub const RECHECK_EXTENSION: &str = "carrack.again";
 }
 
 /// Istio's CA service, which Istio proxies call to get certificates.

@@ -1,6 +1,6 @@
 //! Checks the direction of dependencies between workspace crates. Any crate may dev-depend on `workspace-hack`.
-//! - `benches -> tests -> { simulation, node } -> startup -> ui -> api -> { server, proxy }`
-//! - `{ server, proxy } -> { agent, integrations } -> base`
+//! - `benches -> tests -> { simulation, node } -> startup -> ui -> api -> server`
+//! - `startup -> proxy` and `{ server, proxy } -> { agent, integrations } -> base`
 //! - `base -> { raft, federation } -> proto -> authority` and `raft -> ports -> authority`
 //! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
 //! - `api -> inject -> authority`
@@ -119,6 +119,8 @@ fn violation(edge: &Edge) -> Option<String> {
         STILL_CLOCK => edge.from == "carrack-simulation",
         WORKSPACE_HACK => edge.to.ends_with(" (dev)") || edge.from == "carrack",
         "carrack-raft" if edge.from == "carrack-integrations" => false,
+        // Otherwise every edit of the proxy would rebuild the API and the UI.
+        "carrack-proxy" if matches!(edge.from.as_str(), "carrack-api" | "carrack-ui") => false,
         _ if KEY_STORE_CLIENTS.contains(&to) => edge.from == "carrack-integrations",
         _ => layer_of(to).is_some_and(|to| to < from),
     };
@@ -161,6 +163,7 @@ mod tests {
             ("carrack-server", "carrack-api"),
             ("carrack-agent", "carrack-server"),
             ("carrack-proxy", "carrack-server"),
+            ("carrack-api", "carrack-proxy"),
             ("carrack-integrations", "carrack-raft"),
             ("carrack-client", "carrack-base"),
             ("carrack-inject", "carrack-ports"),

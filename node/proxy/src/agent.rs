@@ -28,7 +28,10 @@ use carrack_base::{
 use carrack_client::url::encode_path_segment;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
-    envoy_auth::{AttributeContext, CheckRequest, Peer, authorization_client::AuthorizationClient},
+    envoy_auth::{
+        AttributeContext, CheckRequest, Peer, RECHECK_EXTENSION, SERVICE_EXTENSION,
+        authorization_client::AuthorizationClient,
+    },
     socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
     workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
 };
@@ -39,11 +42,6 @@ use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Chan
 
 use crate::ProxyPorts;
 
-/// The context extension that names the destination service in an authorization request, for a proxy that serves
-/// several.
-pub const SERVICE_EXTENSION: &str = "carrack.service";
-/// The context extension that marks the recheck of an open connection, so that it is not counted as a new one.
-pub const RECHECK_EXTENSION: &str = "carrack.again";
 /// Delay before retrying a failed request to the agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.

@@ -49,7 +49,6 @@ use self::{
     upstream::{Outbound, QueryRouter, RouteBuilder, RouteSource},
 };
 pub use self::{
-    agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
     discovery::{DeregisterError, RegistrationSelector, deregister},
     endpoints::GATEWAY_HANDSHAKES_MAX,
     options::{

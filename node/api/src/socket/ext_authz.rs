@@ -12,9 +12,9 @@ use carrack_authority::{
 };
 use carrack_proto::envoy_auth::{
     AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, HeaderValue, HeaderValueOption, HttpRequest,
-    HttpStatus, Metadata, OkHttpResponse, Status as Verdict, Struct, Value, authorization_server, value::Kind,
+    HttpStatus, Metadata, OkHttpResponse, RECHECK_EXTENSION, SERVICE_EXTENSION, Status as Verdict, Struct, Value,
+    authorization_server, value::Kind,
 };
-use carrack_proxy::{RECHECK_EXTENSION, SERVICE_EXTENSION};
 use tonic::{Code, Request, Response, Status};
 
 use super::{identities::Identities, peer_caller};
