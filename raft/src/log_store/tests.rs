@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use carrack_ports::{Directory, NamedThreads};
+use carrack_ports::{Directory, NamedThreads, Workers};
+use futures::future::BoxFuture;
 use openraft::{EntryPayload, storage::RaftLogStorageExt};
-use tokio::time::Duration;
+use tokio::time::{Duration, sleep};
 
 use super::*;
 use crate::{
@@ -231,19 +232,54 @@ async fn a_vote_is_durable_when_it_is_saved_and_carries_the_last_index() {
     );
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_high_water_file_is_at_most_a_second_old() {
+/// Runs the log's writer on the test's runtime. On a separate thread, it would not see the paused clock.
+struct OnTestRuntime;
+
+impl Workers for OnTestRuntime {
+    fn run(&self, _name: &str, work: BoxFuture<'static, ()>) -> std::io::Result<()> {
+        tokio::spawn(work);
+        Ok(())
+    }
+}
+
+/// Appends two entries, runs `steps`, and then loses the second entry in a crash. Returns whether a restart detects
+/// the loss.
+///
+/// The steps must not save a vote or stop the log, because both write the high-water file regardless of its age.
+async fn is_loss_detected_after(steps: impl AsyncFnOnce(&mut LogStore)) -> bool {
     let directory = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
+    let ports = LogPorts { workers: Arc::new(OnTestRuntime), ..ports(directory.path(), on_memory(&disk)) };
+    let mut log = LogStore::open(OWNER, ports).await.unwrap();
 
-    log.blocking_append([entry(0)]).await.unwrap();
-    tokio::time::advance(Duration::from_secs(1)).await;
-    log.blocking_append([entry(1)]).await.unwrap();
-    log.save_vote(&Vote::new(1, 1)).await.unwrap();
+    log.blocking_append([entry(0), entry(1)]).await.unwrap();
+    steps(&mut log).await;
+    // The paused clock advances only after the writer has finished its jobs.
+    sleep(Duration::from_millis(1)).await;
 
     disk.cut(1);
-    assert!(on_disk(directory.path(), &disk, OWNER).await.is_err());
+    match on_disk(directory.path(), &disk, OWNER).await {
+        Ok(_) => false,
+        Err(LogError::HighWater(_)) => true,
+        Err(other) => panic!("{other}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_high_water_file_is_at_most_a_second_old() {
+    let early_tick = async |log: &mut LogStore| log.tick();
+    let late_tick = async |log: &mut LogStore| {
+        sleep(Duration::from_secs(1)).await;
+        log.tick();
+    };
+    let late_append = async |log: &mut LogStore| {
+        sleep(Duration::from_secs(1)).await;
+        log.blocking_append([entry(2)]).await.unwrap();
+    };
+
+    assert!(!is_loss_detected_after(early_tick).await, "the file was written before it was due");
+    assert!(is_loss_detected_after(late_tick).await, "an idle log did not write the file");
+    assert!(is_loss_detected_after(late_append).await, "a busy log did not write the file");
 }
 
 #[tokio::test]
