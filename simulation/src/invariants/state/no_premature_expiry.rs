@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{Command, State, levels::CLOCKS};
+use carrack_authority::{Command, Entry, State, levels::CLOCKS};
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
@@ -18,46 +18,64 @@ pub(crate) struct NoPrematureExpiry;
 impl Invariant for NoPrematureExpiry {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let ahead = applied.after.now().since(context.shared.clock.now());
-        // Deleting an auth method deletes its login tokens, and deleting a namespace (`PutRole`) deletes its tokens.
-        let deletes = |command: &Command| {
-            matches!(
-                command,
-                Command::DeleteToken { .. }
-                    | Command::DeleteAuthMethod { .. }
-                    | Command::PutRole { .. }
-                    | Command::ReplicateFromPrimary(_)
-            )
-        };
-        if !applied.before.cluster().supports(CLOCKS)
-            || ahead < AHEAD_MIN
-            || applied.commands.proposals.iter().any(|proposal| deletes(&proposal.command))
-        {
+        if !applied.before.cluster().supports(CLOCKS) || ahead < AHEAD_MIN {
             return;
         }
 
         let before = count_records(&applied.before);
-        let after = count_records(&applied.after);
-        if after.0 < before.0 || after.1 < before.1 {
+        let mut after = count_records(&applied.after);
+        // A server deletes the expired records before it applies an entry's commands. The same entry without its
+        // commands therefore shows which tokens expired, and not those that a command deleted.
+        if applied.commands.proposals.iter().any(|proposal| may_delete_tokens(&proposal.command)) {
+            let mut expired_only = applied.before.clone();
+            expired_only.apply(applied.index, &Entry { stamp: applied.commands.stamp, proposals: Vec::new() });
+            after.tokens = count_records(&expired_only).tokens;
+        }
+
+        if after.leaves < before.leaves || after.tokens < before.tokens {
             let index = applied.index;
             let text = format!(
-                "entry {index} reduced (unexpired leaves, tokens) from {before:?} to {after:?}; expected no expiry \
-                 while cluster time is {ahead:?} ahead"
+                "entry {index} reduced the records from {before:?} to {after:?}; expected no expiry while cluster \
+                 time is {ahead:?} ahead"
             );
             context.shared.violate(NAME, text);
         }
     }
 }
 
-/// Returns the number of unexpired leaves and the number of tokens.
-fn count_records(state: &State) -> (usize, usize) {
-    (state.issuance().log().unexpired(), state.access().acl().tokens().count())
+/// Deleting an auth method deletes its login tokens, and deleting a namespace (`PutRole`) deletes its tokens.
+fn may_delete_tokens(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::DeleteToken { .. }
+            | Command::DeleteAuthMethod { .. }
+            | Command::PutRole { .. }
+            | Command::ReplicateFromPrimary(_)
+    )
+}
+
+#[derive(Debug)]
+struct RecordCounts {
+    leaves: usize,
+    tokens: usize,
+}
+
+fn count_records(state: &State) -> RecordCounts {
+    RecordCounts { leaves: state.issuance().log().unexpired(), tokens: state.access().acl().tokens().count() }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use carrack_authority::{Entry, Outcome, id::KeyId, roots::root::RootPhase, state::StateRecord, time::Timestamp};
+    use carrack_authority::{
+        Outcome, Proposal,
+        access::acl::{AccessorId, Token},
+        id::{Digest, KeyId, NodeId},
+        roots::root::RootPhase,
+        state::StateRecord,
+        time::Timestamp,
+    };
 
     use super::*;
     use crate::{
@@ -94,5 +112,46 @@ mod tests {
         apply(AHEAD_MIN, true).assert_violated(NAME);
         apply(AHEAD_MIN, false).assert_holds();
         apply(Duration::ZERO, true).assert_holds();
+    }
+
+    /// Applies an entry that deletes one token on purpose. Another token expires `margin` after the previous entry.
+    fn apply_deletion(margin: Duration) -> InvariantFixture {
+        const MINUTE: Duration = Duration::from_secs(60);
+        let jumped_to = BEGIN.plus(AHEAD_MIN);
+        let previous_stamp = jumped_to.plus(120 * MINUTE);
+
+        let deleted = token_for("web");
+        let command = Command::DeleteToken { accessor: deleted.accessor };
+        let expiring = Token {
+            accessor: AccessorId(uuid::Uuid::from_u128(2000)),
+            secret: Digest([2; 32]),
+            expires_at: Some(previous_stamp.plus(margin)),
+            ..token_for("api")
+        };
+        let roots = [root(KeyId([1; 20]), RootPhase::Retired, 1, 1), root(KeyId([2; 20]), RootPhase::Active, 2, 2)];
+        let tokens = [deleted, expiring].map(|token| StateRecord::Token(Arc::new(token)));
+
+        // No server records the skew, so the state machine believes the wrong time once the jump is old enough.
+        let mut entry = applied("a", 200, &[], &[]);
+        entry.before = state(roots, tokens.into());
+        for minute in 0..=120 {
+            let stamp = jumped_to.plus(minute * MINUTE);
+            entry.before.apply(u64::from(minute) + 6, &Entry { stamp, proposals: Vec::new() });
+        }
+
+        let proposals = vec![Proposal { proposer: NodeId(1), command }];
+        entry.commands = Arc::new(Entry { stamp: previous_stamp.plus(MINUTE), proposals });
+        entry.after = entry.before.clone();
+        assert_eq!(entry.after.apply(entry.index, &entry.commands).outcomes, [Outcome::Done]);
+
+        let fixture = InvariantFixture::new();
+        NoPrematureExpiry.on_first_apply(&fixture.context(), &entry);
+        fixture
+    }
+
+    #[test]
+    fn detects_expiry_in_an_entry_that_also_deletes_a_token() {
+        apply_deletion(Duration::from_secs(1)).assert_violated(NAME);
+        apply_deletion(Duration::from_secs(3600)).assert_holds();
     }
 }
