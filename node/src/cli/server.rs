@@ -198,10 +198,14 @@ impl Token {
             Self::Federation(token) => (None, &token.datacenter, &token.addresses),
         };
 
-        let name = name.map(|name| ("node_name", name.to_string()));
-        let address = local_address_for(servers);
-        let address = address.map(|address| ("advertise.address", address.to_string()));
-        [("datacenter", datacenter.to_string())].into_iter().chain(name).chain(address).collect()
+        let mut settings = BTreeMap::from([("datacenter", datacenter.to_string())]);
+        if let Some(name) = name {
+            settings.insert("node_name", name.to_string());
+        }
+        if let Some(address) = local_address_for(servers) {
+            settings.insert("advertise.address", address.to_string());
+        }
+        settings
     }
 }
 
