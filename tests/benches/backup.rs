@@ -61,7 +61,8 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
         ["bench.snap", "recovery.key"].map(|name| directory.path().join(name).display().to_string());
     fs::write(&key_file, key.expose_text())?;
     let recipient = key.recipient().to_string();
-    let mut cluster = Cluster::form_with(3, &["--recovery-recipient", &recipient, "--trust-domain", TRUST_DOMAIN]);
+    let mut cluster =
+        Cluster::builder(3).flags(&["--recovery-recipient", &recipient, "--trust-domain", TRUST_DOMAIN]).form();
     let certificates = fill(&cluster, arguments)?;
 
     let intentions = |method, body| {

@@ -78,7 +78,7 @@ pub(crate) fn run(arguments: &CrlsArguments) -> anyhow::Result<()> {
 }
 
 fn measure(build: &Build, arguments: &CrlsArguments, figures: &mut Figures) -> anyhow::Result<()> {
-    let cluster = Cluster::form_with_binary(&build.program, 3);
+    let cluster = Cluster::builder(3).program(&build.program).form();
     let agents = usize::from(arguments.agents);
     let operator = cluster.any().client().with_token(&cluster.token);
     let tracker = Arc::new(StreamTracker::with_crls());

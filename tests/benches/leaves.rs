@@ -62,7 +62,8 @@ struct Round {
 }
 
 pub(crate) fn run(arguments: &LeavesArguments) -> anyhow::Result<()> {
-    let mut cluster = Cluster::form_with(3, &Vec::from_iter(arguments.server_flag.iter().map(String::as_str)));
+    let mut cluster =
+        Cluster::builder(3).flags(&Vec::from_iter(arguments.server_flag.iter().map(String::as_str))).form();
     let limits = limits::measure(&cluster.any().data_directory())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
 

@@ -233,7 +233,7 @@ fn csr(spiffe_id: &str, key: &KeyPair) -> anyhow::Result<CertificateSigningReque
 }
 
 fn start_carrack(program: &Path) -> anyhow::Result<Deployment> {
-    let cluster = Cluster::form_with_binary(program, SERVERS);
+    let cluster = Cluster::builder(SERVERS).program(program).form();
     let leader = cluster.leader_server();
     let mut addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.http));
     addresses.sort_by_key(|address| *address != leader.http);

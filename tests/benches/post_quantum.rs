@@ -47,7 +47,8 @@ pub(crate) fn run(arguments: &PostQuantumArguments) -> anyhow::Result<()> {
 
 fn measure(ca: KeyKind, leaf: KeyKind, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
     let bits = ca.consul_bits().to_string();
-    let cluster = Cluster::form_with(3, &["--private-key-type", ca.consul_type(), "--private-key-bits", &bits]);
+    let cluster =
+        Cluster::builder(3).flags(&["--private-key-type", ca.consul_type(), "--private-key-bits", &bits]).form();
     let directory = tempfile::tempdir()?;
     let files = LeafFiles::generate_with_key_type(&cluster, "bench", leaf.as_str(), directory.path());
 

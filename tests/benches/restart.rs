@@ -51,7 +51,7 @@ pub(crate) fn run(arguments: &RestartArguments) -> anyhow::Result<()> {
 }
 
 fn measure(build: &Build, arguments: &RestartArguments, figures: &mut Figures) -> anyhow::Result<()> {
-    let mut cluster = Cluster::form_with_binary(&build.program, 3);
+    let mut cluster = Cluster::builder(3).program(&build.program).form();
     let mut add = |row: &str, value| figures.add(&build.title, row, value);
 
     fill(&cluster, arguments.certificates.get(), &mut add)?;

@@ -65,10 +65,12 @@ fn form_federation(build: &Build, arguments: &RotationArguments) -> Vec<Cluster>
     let flag = arguments.renewals_per_second.map(|rate| format!("--renewals-per-second={rate}"));
     let flags = Vec::from_iter(flag.as_deref());
 
-    let mut datacenters = vec![Cluster::form_with_binary_and_flags(&build.program, SERVERS, &flags)];
+    let mut datacenters = vec![Cluster::builder(SERVERS).program(&build.program).flags(&flags).form()];
     for number in 2..=arguments.datacenters.get() {
         let name = format!("dc{number}");
-        datacenters.push(Cluster::form_secondary_with_binary(&build.program, SERVERS, &name, &datacenters[0], &flags));
+        datacenters.push(
+            Cluster::builder(SERVERS).secondary(&name, &datacenters[0]).program(&build.program).flags(&flags).form(),
+        );
     }
     datacenters
 }

@@ -83,7 +83,7 @@ pub(crate) fn run(arguments: &ScaleArguments) -> anyhow::Result<()> {
 }
 
 fn measure(build: &Build, factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
-    let mut primary = Cluster::form_with_binary(&build.program, 5);
+    let mut primary = Cluster::builder(5).program(&build.program).form();
     let operator = primary.leader_server().client().with_token(&primary.token);
     progress(&format!("{factor} x: creating tokens and intentions"));
     let next = Arc::new(AtomicUsize::new(0));
@@ -94,7 +94,7 @@ fn measure(build: &Build, factor: usize, idle: Duration, add: &mut dyn FnMut(&st
     progress("joining secondaries");
     let _secondaries = ["dc2", "dc3"].map(|name| {
         let started = wait::now();
-        let secondary = Cluster::form_secondary_with_binary(&build.program, 1, name, &primary, &[]);
+        let secondary = Cluster::builder(1).secondary(name, &primary).program(&build.program).form();
         wait_until_replicated(&secondary);
         add("catch-up of a new secondary, s", started.elapsed().as_secs_f64());
         secondary

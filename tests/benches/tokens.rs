@@ -70,11 +70,11 @@ struct DeletionLatencies {
 pub(crate) fn run(arguments: &TokensArguments) -> anyhow::Result<()> {
     let primary = match arguments.delay {
         0 => Cluster::form(3),
-        delay => Cluster::form_primary(3, &Wan::new(Duration::from_millis(delay))),
+        delay => Cluster::builder(3).wan(&Wan::new(Duration::from_millis(delay))).form(),
     };
     let syncs = limits::syncs(&primary.any().data_directory())?;
 
-    let mut restarted = Cluster::form_secondary(3, "dc2", &primary);
+    let mut restarted = Cluster::builder(3).secondary("dc2", &primary).form();
     restarted.kill_all();
     let (revision, filled) = fill(&primary, arguments)?;
 

@@ -43,7 +43,7 @@ pub(crate) struct UiArguments {
 
 #[expect(clippy::print_stdout, reason = "the result of a command")]
 pub(crate) fn run(arguments: &UiArguments) -> anyhow::Result<()> {
-    let cluster = Cluster::form_with(3, &["--trust-domain", TRUST_DOMAIN]);
+    let cluster = Cluster::builder(3).flags(&["--trust-domain", TRUST_DOMAIN]).form();
     let server = cluster.any();
     let intentions = create_intentions(&server.client().with_token(&cluster.token), arguments.intentions)?;
     let certificates = issue_at_least(&cluster, arguments.certificates)?;

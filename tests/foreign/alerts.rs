@@ -124,8 +124,8 @@ fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
 fn prometheus_fires_the_right_alert_for_each_failure() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let wan = Wan::new(Duration::ZERO);
-    let mut primary = Cluster::form_primary(3, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(3).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let backups = directory.path().join("backups");
     let server = primary.server("a");

@@ -146,7 +146,7 @@ fn a_federation_loses_no_write_and_accepts_nothing_revoked() {
     let directory = tempfile::tempdir().unwrap();
     let primary = Cluster::form(3);
     primary.carrack(&["intention", "create", "--allow", "*", "db"]).expect_output();
-    let secondary = Cluster::form_secondary(3, "dc2", &primary);
+    let secondary = Cluster::builder(3).secondary("dc2", &primary).form();
     let mut datacenters = [primary, secondary];
     prepare_servers(&mut datacenters, directory.path());
 

@@ -96,7 +96,7 @@ fn wait_until_ahead(cluster: &Cluster, seconds: std::ops::Range<u64>) {
 #[test]
 fn leaves_are_valid_immediately_after_every_clock_was_two_hours_ahead() {
     let wrong = Clock::wrong_by("+2h");
-    let cluster = Cluster::form_with_binary(&wrong.program(), 3);
+    let cluster = Cluster::builder(3).program(&wrong.program()).form();
 
     wrong.set_right();
     wait_until_ahead(&cluster, 7000..7300);
@@ -110,7 +110,7 @@ fn leaves_are_valid_immediately_after_every_clock_was_two_hours_ahead() {
 #[test]
 fn postdated_certificates_are_reported_and_replaced_after_the_clocks_are_corrected() {
     let clock = Clock::wrong_by("+2h");
-    let cluster = Cluster::form_with_binary(&clock.program(), 1);
+    let cluster = Cluster::builder(1).program(&clock.program()).form();
     let scratch = tempfile::tempdir().unwrap();
     let path = |name: &str| scratch.path().join(name).display().to_string();
 
@@ -137,7 +137,7 @@ fn postdated_certificates_are_reported_and_replaced_after_the_clocks_are_correct
 #[test]
 fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     let wrong = Clock::wrong_by("+0");
-    let mut cluster = Cluster::form_with_binary(&wrong.program(), 3);
+    let mut cluster = Cluster::builder(3).program(&wrong.program()).form();
     expect_new_leaf_is_valid(&cluster);
     let create = ["acl", "token", "create", "--description", "for a day", "--ttl", "24h", "--format", "json"];
     let token = cluster.carrack(&create).expect_json();

@@ -32,8 +32,8 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let directory = directory.path();
     let wan = Wan::new(DELAY);
-    let mut primary = Cluster::form_primary(3, &wan);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(3).wan(&wan).form();
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let web = LeafFiles::generate(&primary, "web", directory);
     let api = LeafFiles::generate(&secondary, "api", directory);

@@ -43,7 +43,7 @@ impl Mesh {
 
     fn form_as(trust_domain: &str, flags: &[&str]) -> Self {
         let flags = [&["--trust-domain", trust_domain], flags].concat();
-        Self::with_servers(Cluster::form_with(1, &flags))
+        Self::with_servers(Cluster::builder(1).flags(&flags).form())
     }
 
     pub(crate) fn with_servers(cluster: Cluster) -> Self {

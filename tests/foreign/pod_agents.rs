@@ -49,7 +49,7 @@ impl Pod {
 impl Setup {
     fn new(servers: usize) -> Self {
         let method = format!("--inject-auth-method={METHOD}");
-        let cluster = Cluster::form_with(servers, &["--inject-namespace=shop", &method]);
+        let cluster = Cluster::builder(servers).flags(&["--inject-namespace=shop", &method]).form();
         let kubernetes = PodCluster::start(&cluster).expect("failed to start Kubernetes");
 
         for command in [

@@ -15,7 +15,7 @@ fn a_server_in_a_pod_needs_only_the_name_of_the_auth_method() {
     fs::write(files.join("ca.crt"), &kubernetes.ca).expect("failed to write a test file");
     fs::write(files.join("token"), &reviewer).expect("failed to write a test file");
 
-    let cluster = Cluster::form_with_binary(&kubernetes.pod(&files), 1);
+    let cluster = Cluster::builder(1).program(&kubernetes.pod(&files)).form();
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     manage(&["acl", "auth-method", "create", "--type=kubernetes", "--name=k8s"]);
     let rule = ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=web"];

@@ -80,8 +80,8 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
     let directory = tempfile::tempdir().unwrap();
     let wan = Wan::new(Duration::from_millis(1));
     let directory = directory.path();
-    let primary = Cluster::form_primary(3, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(3).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let agents = [start_agent(&primary, directory, "ml-dsa-65"), start_agent(&secondary, directory, "ec-p256")];
     let mesh = Mesh::start(&agents.each_ref().map(|agent| agent.client().with_token(&primary.token)), 5);
     assert_eq!(key_types(&mesh.hosts()[0].workloads()[0].leaf()), [KeyKind::MlDsa65, KeyKind::EcP256]);
@@ -189,8 +189,8 @@ fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
     let program = released::LEVEL_2.carrack();
     let directory = tempfile::tempdir().unwrap();
     let wan = Wan::new(Duration::from_millis(1));
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     for (cluster, name) in [(&secondary, "old-in-dc2"), (&primary, "old-in-dc1")] {
         let mut agent = Agent::new(name, directory.path());

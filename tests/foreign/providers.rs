@@ -28,7 +28,7 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let hsm = Hsm::new(directory.path());
     let module = softhsm();
-    let cluster = Cluster::form_with_binary(&hsm.program, 3);
+    let cluster = Cluster::builder(3).program(&hsm.program).form();
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&cluster.agent_token("host")));
     agent.wait_until_ready();

@@ -72,8 +72,8 @@ fn no_handshake_fails_when_the_leader_is_killed_in_each_rotation_phase() {
     let python = Python::with_clients().expect("failed to install the third-party clients");
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let wan = Wan::new(Duration::from_millis(5));
-    let primary = Cluster::form_primary(3, &wan);
-    let secondary = Cluster::form_secondary(3, "dc2", &primary);
+    let primary = Cluster::builder(3).wan(&wan).form();
+    let secondary = Cluster::builder(3).secondary("dc2", &primary).form();
     let agents = [start_agent(&primary, directory.path()), start_agent(&secondary, &directory.path().join("dc2"))];
     let clients: Vec<Http> = agents.iter().map(|agent| agent.client().with_token(&primary.token)).collect();
     let mesh = Mesh::start(&clients, WORKLOADS);

@@ -61,7 +61,7 @@ fn leadership_and_snapshots_pass_to_and_from_level_3_servers() {
 
 fn exchange_leadership_and_snapshots(release: Release) {
     let released = &*release.carrack();
-    let mut cluster = Cluster::form_with_binary(released, 2);
+    let mut cluster = Cluster::builder(2).program(released).form();
     for (server, program) in cluster.servers.iter_mut().zip([Some(released), None]) {
         server.flags.extend(["--raft-snapshot-threshold", "100", "--raft-trailing-logs", "10"].map(str::to_owned));
         install(server, program);
@@ -95,7 +95,7 @@ fn exchange_leadership_and_snapshots(release: Release) {
 fn the_released_binary_opens_a_directory_until_its_keys_are_encrypted() {
     let released = &*released::LEVEL_3.carrack();
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::form_with_binary(released, 1);
+    let mut cluster = Cluster::builder(1).program(released).form();
     let key = write_wrapping_key(&directory.path().join("key"));
     let token = cluster.token.clone();
     let server = cluster.server("a");
@@ -122,7 +122,7 @@ fn a_level_4_server_opens_keys_that_this_build_has_encrypted() {
     let released = released::LEVEL_4.carrack();
     let directory = tempfile::tempdir().unwrap();
     let wrapping_key = write_wrapping_key(&directory.path().join("key"));
-    let mut cluster = Cluster::form_with_binary(&released, 1);
+    let mut cluster = Cluster::builder(1).program(&released).form();
     let token = cluster.token.clone();
     let server = cluster.server("a");
 
@@ -139,7 +139,7 @@ fn a_level_4_server_opens_keys_that_this_build_has_encrypted() {
 #[ignore = "run by .ci/full upgrade"]
 fn revocations_reach_old_and_new_agents_and_deltas_start_at_level_5() {
     let released = released::LEVEL_4.carrack();
-    let mut cluster = Cluster::form_with_binary(&released, 1);
+    let mut cluster = Cluster::builder(1).program(&released).form();
     let old_agent = EnforcingAgent::start(&cluster, "old", Some(&released));
     let new_agent = EnforcingAgent::start(&cluster, "new", None);
 
@@ -171,7 +171,7 @@ fn revocations_reach_old_and_new_agents_and_deltas_start_at_level_5() {
 /// Upgrades five servers one at a time, while an agent and clients use them.
 fn upgrade_under_load(release: Release) {
     let released = &*release.carrack();
-    let mut cluster = Cluster::form_with_binary(released, 5);
+    let mut cluster = Cluster::builder(5).program(released).form();
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&cluster.agent_token("host")));

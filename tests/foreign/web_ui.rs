@@ -22,8 +22,8 @@ fn an_operator_works_with_every_view_in_chromium() {
     let node = Node::with_clients().expect("failed to install the third-party clients");
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let wan = Wan::new(Duration::ZERO);
-    let primary = Cluster::form_primary(3, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(3).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = Agent::new("host-1", directory.path());
     agent.start(Some(&primary.agent_token("host-1")));
     agent.wait_until_ready();

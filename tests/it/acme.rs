@@ -309,7 +309,7 @@ fn a_namespaces_credential_survives_a_recovery_and_the_status_names_an_overdue_c
 fn a_server_without_an_issuer_finalizes_through_another_while_the_primary_is_down() {
     let mut primary = Cluster::form(1);
     primary.carrack(&["service", "names", "web", "--dns", NAME]).expect_output();
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let create = |secondary: &Cluster| {
         secondary.carrack(&["acme", "credential", "create", "web", "--format", "json"]).expect_json()
     };

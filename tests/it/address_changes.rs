@@ -146,7 +146,7 @@ fn a_server_removed_while_down_learns_of_its_removal_from_a_peer() {
 #[test]
 fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address() {
     let mut primary = Cluster::form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&primary.agent_token("n1")));

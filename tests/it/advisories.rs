@@ -106,8 +106,8 @@ fn malformed_claims_bind_no_service_or_node_identity() {
 #[test]
 fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
     let wan = Wan::new(Duration::ZERO);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let rules =
         |service: &str| json!({ "Name": "team", "Rules": format!("service \"{service}\" {{ policy = \"write\" }}") });
     let policy = put(&primary, "/v1/acl/policy", &rules("web"));
@@ -147,8 +147,8 @@ fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
 #[test]
 fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() {
     let wan = Wan::new(Duration::ZERO);
-    let mut primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let directories = [(); 2].map(|()| TempDir::new().expect("failed to create a temporary directory"));
     // Both datacenters have a server `a`, an agent `n1` and a service `web`.
     let [primary_agent, secondary_agent] = [(&primary, &directories[0]), (&secondary, &directories[1])]

@@ -24,8 +24,8 @@ fn check_connected_to(agent: &Agent, cluster: &Cluster, server: usize) -> Result
 #[test]
 fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
     // Servers that join a secondary while the primary is down get no issuer.
-    let mut primary = Cluster::form_primary(1, &Wan::new(Duration::ZERO));
-    let mut cluster = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&Wan::new(Duration::ZERO)).form();
+    let mut cluster = Cluster::builder(1).secondary("dc2", &primary).form();
     let directory = TempDir::new().expect("failed to create a temporary directory");
     primary.kill_all();
     cluster.add("b");

@@ -123,8 +123,8 @@ fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
 #[test]
 fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates() {
     let wan = Wan::new(Duration::ZERO);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&secondary.agent_token("host")));
@@ -154,7 +154,7 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
 
 #[test]
 fn verify_names_the_record_in_which_one_byte_was_changed() {
-    let mut cluster = Cluster::form_with(1, &["--audit-size-max", "1MiB"]);
+    let mut cluster = Cluster::builder(1).flags(&["--audit-size-max", "1MiB"]).form();
     let client = cluster.any().client().with_token(&cluster.token);
     // Make enough changes to fill several audit log files.
     for number in 0..300 {
@@ -202,7 +202,7 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
 #[test]
 fn a_flood_of_denials_is_aggregated_and_displaces_no_change() {
     // A slow flood spans more aggregation windows, and so needs more records. The log's share has room for all of them.
-    let cluster = Cluster::form_with(1, &["--audit-size-max", "4MiB"]);
+    let cluster = Cluster::builder(1).flags(&["--audit-size-max", "4MiB"]).form();
     let client = cluster.any().client();
     let before = list(&cluster, &["--action", "token.bootstrap"]);
 
@@ -224,7 +224,7 @@ fn a_flood_of_denials_is_aggregated_and_displaces_no_change() {
 #[test]
 fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_change() {
     for (on_failure, status) in [("continue", 200), ("block", 503)] {
-        let cluster = Cluster::form_with(1, &["--audit-on-failure", on_failure]);
+        let cluster = Cluster::builder(1).flags(&["--audit-on-failure", on_failure]).form();
         let client = cluster.any().client().with_token(&cluster.token);
         let audit = cluster.any().data_directory().join("audit");
         let request =
@@ -270,7 +270,7 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
 fn a_new_record_reaches_syslog_standard_output_and_a_follower_of_the_log() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("log");
-    let cluster = Cluster::form_with(1, &["--audit-stdout", "--audit-syslog", &path.display().to_string()]);
+    let cluster = Cluster::builder(1).flags(&["--audit-stdout", "--audit-syslog", &path.display().to_string()]).form();
     let follow = ["audit", "list", "--follow", "--since", "1h", "--action", "token"];
     let mut command = cluster.any().command(&cluster.token, &follow).into_command();
     let mut follower = command.stdout(Stdio::piped()).spawn().expect("failed to start carrack");

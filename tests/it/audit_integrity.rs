@@ -19,7 +19,7 @@ pub(crate) fn team_administrator(operator: &Http) -> Http {
 
 #[test]
 fn delegated_writes_displace_no_operator_record_and_status_reports_the_overflow() {
-    let mut cluster = Cluster::form_with(1, &["--audit-size-max", "1MiB"]);
+    let mut cluster = Cluster::builder(1).flags(&["--audit-size-max", "1MiB"]).form();
     let team = team_administrator(&cluster.any().client().with_token(&cluster.token));
     let is_reported = |cluster: &Cluster| cluster.carrack(&["status", "--quiet"]).output.contains("[audit_overflow]");
     assert!(!is_reported(&cluster));

@@ -46,7 +46,7 @@ impl Operator {
     }
 
     pub(crate) fn form(&self, size: usize) -> Cluster {
-        Cluster::form_with(size, &["--recovery-recipient", &self.recipient])
+        Cluster::builder(size).flags(&["--recovery-recipient", &self.recipient]).form()
     }
 
     #[track_caller]
@@ -136,7 +136,7 @@ fn reattach(secondary: &mut Cluster, name: &str, primary: &Cluster) {
 fn a_restore_undoes_a_bad_change_in_every_datacenter() {
     let operator = Operator::new();
     let primary = operator.form(1);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let policy =
         put(&primary, "/v1/acl/policy", &json!({ "Name": "ops", "Rules": "operator = \"write\"\nacl = \"write\"" }));
     let leaked = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "ops" }] }));

@@ -93,8 +93,8 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
 #[test]
 fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
-    let mut primary = Cluster::form_primary(1, &wan);
-    let _secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&wan).form();
+    let _secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let client = primary.any().client().with_token(&primary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
     primary.carrack(&["ca", "halt"]).expect_output();
@@ -154,8 +154,8 @@ fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
 #[test]
 fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(2, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(2).secondary("dc2", &primary).form();
     let client = secondary.any().client().with_token(&secondary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
     let server_ca = || status(secondary.any(), &secondary.token).map(|status| status["ServerRoots"].to_string());

@@ -98,8 +98,8 @@ fn accepts_token(server: &Server, secret: &str) -> Result<bool, String> {
 fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let wan = Wan::new(DELAY);
-    let mut primary = Cluster::form_primary(3, &wan);
-    let mut secondary = Cluster::form_secondary(3, "dc2", &primary);
+    let mut primary = Cluster::builder(3).wan(&wan).form();
+    let mut secondary = Cluster::builder(3).secondary("dc2", &primary).form();
     wait_for_replication(&secondary);
     assert_eq!(trust_domain(&primary), trust_domain(&secondary));
 
@@ -215,8 +215,8 @@ fn assert_no_plaintext_key_on_wan(wan: &Wan, clusters: &[&Cluster]) {
 #[test]
 fn an_issuer_is_signed_although_the_primarys_leader_is_killed_meanwhile() {
     let wan = Wan::new(DELAY);
-    let mut primary = Cluster::form_primary(3, &wan);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(3).wan(&wan).form();
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     for name in ["b", "c"] {
         let leader = primary.leader();
@@ -254,7 +254,7 @@ fn assert_refused(result: &CommandResult, reason: &str) {
 #[test]
 fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
     let wan = Wan::new(Duration::ZERO);
-    let primary = Cluster::form_primary(1, &wan);
+    let primary = Cluster::builder(1).wan(&wan).form();
     let used = primary.federation_token("dc2");
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
 
@@ -325,8 +325,8 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
 #[test]
 fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     let wan = Wan::new(DELAY);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     wait_for_replication(&secondary);
 
     let dc1_client = primary.any().client();
@@ -411,8 +411,8 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
 #[test]
 fn a_stopping_primary_does_not_wait_for_replication_streams() {
     let wan = Wan::new(Duration::ZERO);
-    let mut primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     wait_for_replication(&secondary);
 
     let server = &mut primary.servers[0];
@@ -435,8 +435,8 @@ fn request_remote_status(server: &Server, token: &str, datacenter: &str) -> Http
 #[test]
 fn other_datacenters_refuse_a_removed_server_with_an_unexpired_certificate() {
     let wan = Wan::new(DELAY);
-    let primary = Cluster::form_primary(3, &wan);
-    let secondary = Cluster::form_secondary(3, "dc2", &primary);
+    let primary = Cluster::builder(3).wan(&wan).form();
+    let secondary = Cluster::builder(3).secondary("dc2", &primary).form();
     wait_for_replication(&secondary);
 
     for (cluster, other, other_datacenter) in [(&primary, &secondary, "dc2"), (&secondary, &primary, "dc1")] {
@@ -471,8 +471,8 @@ fn other_datacenters_refuse_a_removed_server_with_an_unexpired_certificate() {
 #[test]
 fn a_local_token_takes_precedence_over_a_global_one_with_its_accessor() {
     let wan = Wan::new(DELAY);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let accessor = "6a1253d2-1785-24fd-91c2-f8e78c745511";
     let local = json!({"AccessorID": accessor, "Local": true});
@@ -499,8 +499,8 @@ fn a_local_token_takes_precedence_over_a_global_one_with_its_accessor() {
 #[test]
 fn an_unreachable_primary_is_reported_as_one_problem_that_lists_the_tables() {
     let wan = Wan::new(DELAY);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     wait_for_replication(&secondary);
 
     wan.cut();
@@ -521,8 +521,8 @@ fn an_unreachable_primary_is_reported_as_one_problem_that_lists_the_tables() {
 #[test]
 fn the_ca_configurations_modify_index_is_checked_against_the_primary() {
     let wan = Wan::new(DELAY);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     wait_for_replication(&secondary);
 
     let path = "/v1/connect/ca/configuration";

@@ -30,9 +30,10 @@ struct Federation {
 
 impl Federation {
     fn form(default_policy: &str) -> Self {
-        let ours =
-            Cluster::form_with(1, &["--trust-domain", "ours.test", "--default-intention-policy", default_policy]);
-        let partner = Cluster::form_with(1, &["--trust-domain", "partner.test"]);
+        let ours = Cluster::builder(1)
+            .flags(&["--trust-domain", "ours.test", "--default-intention-policy", default_policy])
+            .form();
+        let partner = Cluster::builder(1).flags(&["--trust-domain", "partner.test"]).form();
         let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let bundle = directory.path().join("partner.json");
         let socket = directory.path().join("agent.sock");
@@ -163,7 +164,7 @@ fn a_partners_chain_must_lead_to_the_partners_own_bundle() {
     federation.run(&format!("intention create --allow {PARTNER_API} web"));
     federation.expect(PARTNER_API, true);
 
-    let impostor = Cluster::form_with(1, &["--trust-domain", "partner.test"]);
+    let impostor = Cluster::builder(1).flags(&["--trust-domain", "partner.test"]).form();
     for (issuer, expected) in [(&federation.partner, true), (&impostor, false)] {
         let leaf = LeafFiles::generate(issuer, "api", &federation.directory.path().join(expected.to_string()));
         let chain = fs::read_to_string(leaf.leaf).expect("failed to read the leaf file");

@@ -35,7 +35,7 @@ fn wait_for_names(server: &Server, is_expected: impl Fn(&str) -> bool) {
 
 #[test]
 fn the_certificate_follows_the_configured_names_and_the_advertised_address() {
-    let mut cluster = Cluster::form_with(1, &["--https-name", "Carrack.example.org,192.0.2.7"]);
+    let mut cluster = Cluster::builder(1).flags(&["--https-name", "Carrack.example.org,192.0.2.7"]).form();
     let server = cluster.any();
     let ca = server.data_directory().join("server-ca.pem");
     wait_for_names(server, |names| names.contains("DNS:carrack.example.org") && names.contains("192.0.2.7"));
@@ -76,7 +76,8 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
     let windows_text = fs::read_to_string(path("first")).expect("failed to read the certificate").replace('\n', "\r\n");
     fs::write(path("cert"), format!("\u{feff}{windows_text}\r\n")).expect("failed to write the file");
 
-    let cluster = Cluster::form_with(2, &["--https-cert-file", &path("cert"), "--https-key-file", &path("key")]);
+    let cluster =
+        Cluster::builder(2).flags(&["--https-cert-file", &path("cert"), "--https-key-file", &path("key")]).form();
     let server = cluster.any();
     let verifies_with = |ca: &str| request(server, Path::new(&path(ca)), "ca.example.org").output_or_reason();
     verifies_with("first").expect("failed to verify the server with the operator's certificate");
@@ -121,7 +122,7 @@ fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
     };
 
     write_certificate(29);
-    let cluster = Cluster::form_with(1, &["--https-cert-file", &expiring, "--https-key-file", &key]);
+    let cluster = Cluster::builder(1).flags(&["--https-cert-file", &expiring, "--https-key-file", &key]).form();
     wait::until("the status to report the expiring certificate", || {
         let problems = cluster.carrack(&["status", "--quiet"]).output;
         wait::holds(problems.contains("the chain in https.cert_file"), || problems)
@@ -148,7 +149,7 @@ fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
     };
 
     replace_certificate();
-    let mut cluster = Cluster::form_with(1, &["--https-cert-file", &cert, "--https-key-file", &key]);
+    let mut cluster = Cluster::builder(1).flags(&["--https-cert-file", &cert, "--https-key-file", &key]).form();
     let flags = ["--http-addr", &format!("https://{}", cluster.any().https), "--cacert", &cert];
     let renewal = Renewal::start(&cluster, "web", &directory.path().join("tls"), &flags);
     let first = renewal.wait_for_new_leaf("");

@@ -191,7 +191,7 @@ fn check_intention_commands(cluster: &Cluster) {
 
 #[test]
 fn the_default_intention_policy_applies_when_no_intention_matches() {
-    let cluster = Cluster::form_with(1, &["--default-intention-policy", "allow"]);
+    let cluster = Cluster::builder(1).flags(&["--default-intention-policy", "allow"]).form();
     let client = client_with_token(cluster.any(), &cluster.token);
     assert!(is_allowed(&client, "web", "db"));
 
@@ -209,8 +209,8 @@ fn the_default_intention_policy_applies_when_no_intention_matches() {
 #[test]
 fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary() {
     let wan = Wan::new(Duration::from_millis(15));
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let dc1 = client_with_token(primary.any(), &primary.token);
     let dc2 = client_with_token(secondary.any(), &primary.token);
 
@@ -286,7 +286,7 @@ fn check_unrelated_write_does_not_wake_query(dc1: &Http, dc2: &Http) {
 #[test]
 fn a_new_secondary_replicates_ten_thousand_intentions_and_later_changes() {
     let wan = Wan::new(Duration::from_millis(15));
-    let primary = Cluster::form_primary(1, &wan);
+    let primary = Cluster::builder(1).wan(&wan).form();
     let dc1 = client_with_token(primary.any(), &primary.token);
     for destination in 0..INTENTION_COUNT / SOURCES_PER_ENTRY {
         let sources = (0..SOURCES_PER_ENTRY).map(|number| format!("service-{number}"));
@@ -294,7 +294,7 @@ fn a_new_secondary_replicates_ten_thousand_intentions_and_later_changes() {
         assert_eq!(send(&dc1, "PUT", "/v1/config", Some(&body), 200).body, "true");
     }
 
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     // The replication timer starts once the secondary has the management token. Tokens and intentions replicate on
     // separate streams.
     let start = wait::now();

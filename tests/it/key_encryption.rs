@@ -98,7 +98,8 @@ fn the_keys_of_a_level_3_datacenter_are_encrypted_when_the_upgrade_finishes() {
 fn a_backup_opens_without_the_wrapping_key_and_is_recovered_without_a_plaintext_key() {
     let operator = Operator::new();
     let [lost, new] = ["lost", "new"].map(|name| write_wrapping_key(&operator.directory().join(name)));
-    let mut cluster = Cluster::form_with(2, &["--recovery-recipient", &operator.recipient, "--wrapping-key", &lost]);
+    let mut cluster =
+        Cluster::builder(2).flags(&["--recovery-recipient", &operator.recipient, "--wrapping-key", &lost]).form();
     let backup = operator.save(&cluster, "dc1.snap");
 
     cluster.kill_all();
@@ -155,7 +156,7 @@ fn config_init_generates_a_wrapping_key_and_never_replaces_one() {
 fn a_sole_server_that_has_lost_its_wrapping_key_passes_the_ca_to_a_new_server() {
     let operator = Operator::new();
     let key_file = operator.directory().join("wrapping-key");
-    let mut cluster = Cluster::form_with(1, &["--wrapping-key", &write_wrapping_key(&key_file)]);
+    let mut cluster = Cluster::builder(1).flags(&["--wrapping-key", &write_wrapping_key(&key_file)]).form();
 
     // Only the new server can use the replaced key.
     write_wrapping_key(&key_file);

@@ -44,7 +44,7 @@ fn no_message_repeats_any_kind_of_misplaced_secret() {
 
 /// Passes up to `kinds_per_argument` kinds of secret to each argument. Successive arguments start with different kinds.
 fn misplace_secrets(kinds_per_argument: usize) {
-    let cluster = Cluster::form_with(1, &["--log-level", LOG_FILTER]);
+    let cluster = Cluster::builder(1).flags(&["--log-level", LOG_FILTER]).form();
     let server = cluster.any();
 
     let leaf = server.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");

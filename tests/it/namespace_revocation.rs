@@ -21,7 +21,7 @@ fn a_deleted_namespaces_certificates_are_revoked_in_every_datacenter() {
         primary.carrack(&["namespace", "create", namespace]).expect_output();
     }
 
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let clusters = [&primary, &secondary];
     let deleted = clusters.map(|cluster| issue(cluster, "shop"));
     let unaffected = clusters.map(|cluster| issue(cluster, "other"));

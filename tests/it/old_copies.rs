@@ -139,8 +139,8 @@ fn all_restored_recovers_a_lost_majority_and_keeps_the_newest_data() {
 fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_and_revocations() {
     const DIGEST_MISMATCH: &str = "did not match the primary at revision";
     let wan = Wan::new(Duration::ZERO);
-    let mut primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let put = |cluster: &Cluster, path: &str, body: Value| {
         let response = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(&body));
@@ -193,8 +193,8 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
 #[test]
 fn a_secondary_drops_tokens_that_a_restored_primary_lacks() {
     let wan = Wan::new(Duration::ZERO);
-    let mut primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     primary.server("a").stop();
@@ -221,8 +221,8 @@ fn a_secondary_drops_tokens_that_a_restored_primary_lacks() {
 #[test]
 fn a_halt_reaches_a_secondary_with_newer_roots_and_one_rotation_resynchronizes_it() {
     let wan = Wan::new(Duration::ZERO);
-    let mut primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     primary.server("a").stop();

@@ -20,8 +20,8 @@ fn send(client: &Http, method: &str, path: &str, body: &Value, status: u16) -> V
 #[test]
 fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary() {
     let wan = Wan::new(Duration::ZERO);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let dc1 = primary.any().client().with_token(&primary.token);
     let dc2 = secondary.any().client().with_token(&primary.token);
     wait::until("dc1 to reach dc2", || dc1.read("/v1/acl/policies?dc=dc2"));

@@ -44,7 +44,7 @@ fn wait_for_partner_wait(cluster: &Cluster) -> String {
 
 #[test]
 fn a_rotation_activates_by_itself_after_three_refresh_intervals() {
-    let cluster = Cluster::form_with(1, &["--bundle-polled", "--bundle-refresh-hint", "1s"]);
+    let cluster = Cluster::builder(1).flags(&["--bundle-polled", "--bundle-refresh-hint", "1s"]).form();
     assert_eq!(
         cluster.any().client().read("/v1/carrack/bundle").expect("failed to read the bundle")["spiffe_refresh_hint"],
         1
@@ -66,7 +66,7 @@ fn a_rotation_activates_by_itself_after_three_refresh_intervals() {
 
 #[test]
 fn the_wait_is_shown_and_can_be_skipped_and_rollbacks_do_not_wait() {
-    let cluster = Cluster::form_with(1, &POLLED);
+    let cluster = Cluster::builder(1).flags(&POLLED).form();
     expect_planned_wait(&cluster);
     assert_eq!(carrack(&cluster, &["ca", "rotate", "--plan", "--format", "json"])["PartnerWait"], "3h");
     assert!(!cluster.carrack(&["ca", "rotate", "--plan", "--skip-partner-wait"]).expect_output().contains("waits 3h"));
@@ -117,8 +117,8 @@ fn one_polled_follower_delays_rotations_across_a_leader_change_until_a_server_is
 #[test]
 fn a_polled_secondary_delays_rotations_in_the_primary() {
     let wan = Wan::new(Duration::from_millis(5));
-    let primary = Cluster::form_primary(1, &wan);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     restart_as_polled(&mut secondary.servers[0]);
     expect_planned_wait(&primary);
 
@@ -128,7 +128,7 @@ fn a_polled_secondary_delays_rotations_in_the_primary() {
 
 #[test]
 fn a_revoked_issuer_names_the_remaining_steps_and_its_rotation_does_not_wait() {
-    let cluster = Cluster::form_with(1, &POLLED);
+    let cluster = Cluster::builder(1).flags(&POLLED).form();
     crate::agent::expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     let ca = carrack(&cluster, &["status", "--format", "json"])["Ca"].take();
     let text = |value: &Value| value.as_str().expect("the ID is not a string").to_owned();

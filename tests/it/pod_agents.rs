@@ -29,7 +29,7 @@ impl Setup {
         let config = json!({
             "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer,
         });
-        let setup = Self { cluster: Cluster::form_with(1, &["--inject-namespace=shop"]), kubernetes };
+        let setup = Self { cluster: Cluster::builder(1).flags(&["--inject-namespace=shop"]).form(), kubernetes };
 
         for method in ["kubernetes", "other"] {
             setup.put("/v1/acl/auth-method", &json!({ "Name": method, "Type": "kubernetes", "Config": config }));

@@ -172,7 +172,7 @@ async fn mtls_handshake(server: (&Proxy, &CertifyResponse), client: (&Proxy, &Ce
 #[test]
 fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
     let address = free_address();
-    let cluster = Cluster::form_with(1, &["--listen-linkerd", &address.to_string()]);
+    let cluster = Cluster::builder(1).flags(&["--listen-linkerd", &address.to_string()]).form();
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     kubernetes.create_account("shop", "api");
     let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
@@ -283,7 +283,8 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
 #[test]
 fn istio_agents_get_the_identity_of_their_service_account() {
     let address = free_address();
-    let cluster = Cluster::form_with(1, &["--listen-istio", &address.to_string(), "--istio-auth-method", "k8s"]);
+    let cluster =
+        Cluster::builder(1).flags(&["--listen-istio", &address.to_string(), "--istio-auth-method", "k8s"]).form();
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     assert!(problems(&cluster).contains("istio.auth_method names the auth method `k8s`, which does not exist"));
 

@@ -44,7 +44,7 @@ struct Host {
 
 impl Host {
     fn form() -> Self {
-        let cluster = Cluster::form_with(1, &["--trust-domain", "ours.test"]);
+        let cluster = Cluster::builder(1).flags(&["--trust-domain", "ours.test"]).form();
         let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let socket = directory.path().join("agent.sock");
 

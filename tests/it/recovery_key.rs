@@ -14,7 +14,8 @@ fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
     let export_path = export.display().to_string();
     let trust_domain = ["--trust-domain", "mesh.example"];
 
-    let lost = Cluster::form_with(1, &[trust_domain.as_slice(), &["--recovery-recipient", &recipient]].concat());
+    let lost =
+        Cluster::builder(1).flags(&[trust_domain.as_slice(), &["--recovery-recipient", &recipient]].concat()).form();
     let output = lost.carrack(&["ca", "export", "--out", &export_path]).expect_output();
     assert!(output.contains(&recipient), "{output}");
     let trusted = lost.carrack(&["ca", "roots", "--pem"]).expect_output();
@@ -25,7 +26,7 @@ fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
     let [key_file, certificate] = ["root.key", "root.pem"].map(|name| export.join(name));
     fs::write(&key_file, &*key).expect("failed to write the file");
 
-    let new = Cluster::form_with(1, &trust_domain);
+    let new = Cluster::builder(1).flags(&trust_domain).form();
     let refused = new.carrack(&["ca", "export", "--out", &export_path]);
     assert!(refused.code == Some(1) && refused.errors.contains("--without-recovery"), "{refused:?}");
 

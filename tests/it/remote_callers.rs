@@ -95,8 +95,8 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
 #[test]
 fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_gets_no_request() {
     let wan = Wan::new(Duration::ZERO);
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let [dc1, dc2] = [&primary, &secondary].map(|cluster| cluster.any().client().with_token(&primary.token));
     let path = "/v1/carrack/remote/status?dc=dc2";
     assert_eq!(wait::until("the status of dc2", || dc1.read(path))["Datacenter"], "dc2");

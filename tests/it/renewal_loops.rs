@@ -41,7 +41,7 @@ fn the_status_reports_a_renewal_loop_but_not_a_fleet() {
 
 #[test]
 fn the_rate_limit_applies_to_each_slot_and_to_acme_accounts() {
-    let cluster = Cluster::form_with(1, &["--client-renewals-per-hour", "2"]);
+    let cluster = Cluster::builder(1).flags(&["--client-renewals-per-hour", "2"]).form();
     let csr = load::csr(&cluster, "web");
 
     for slot in ["host-1", "host-2"] {

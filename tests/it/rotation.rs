@@ -185,8 +185,8 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
 #[test]
 fn a_rotation_completes_in_two_datacenters() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let client = secondary.any().client().with_token(&secondary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected exactly one root, which is active") };
 
@@ -303,7 +303,7 @@ fn two_operators_change_two_settings_at_once() {
 #[test]
 fn a_datacenter_cut_off_by_forced_activation_is_reported_before_and_after() {
     let cluster = Cluster::form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &cluster);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &cluster).form();
     // After this rotation, the primary has recorded that the secondary datacenter received the active root.
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     secondary.servers[0].stop();
@@ -326,6 +326,6 @@ fn a_datacenter_cut_off_by_forced_activation_is_reported_before_and_after() {
 
 #[test]
 fn the_plan_uses_the_configured_renewal_rate() {
-    let cluster = Cluster::form_with(1, &["--renewals-per-second", "5000"]);
+    let cluster = Cluster::builder(1).flags(&["--renewals-per-second", "5000"]).form();
     assert_eq!(cluster.carrack(&["ca", "rotate", "--plan", "--format", "json"]).expect_json()["LeavesPerSecond"], 5000);
 }

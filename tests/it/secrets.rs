@@ -37,14 +37,15 @@ const ACTIONS_WITH_SECRETS: [&str; 5] =
 fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
     let recovery = AgeSealer.generate().expect("failed to generate a key");
     let recipient = recovery.recipient().to_string();
-    let mut cluster = Cluster::form_with(
-        3,
-        &[
-            ["--raft-snapshot-threshold", "100", "--log-level", LOG_FILTER],
-            ["--jwt-issuer", JWT_ISSUER, "--recovery-recipient", &recipient],
-        ]
-        .concat(),
-    );
+    let mut cluster = Cluster::builder(3)
+        .flags(
+            &[
+                ["--raft-snapshot-threshold", "100", "--log-level", LOG_FILTER],
+                ["--jwt-issuer", JWT_ISSUER, "--recovery-recipient", &recipient],
+            ]
+            .concat(),
+        )
+        .form();
 
     let mut needles = Needles::of_any_key();
     needles.add_uuid("the management token", &cluster.token);

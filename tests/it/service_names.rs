@@ -133,7 +133,7 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
 #[test]
 fn a_common_name_reaches_a_secondarys_agent_and_is_never_taken_from_a_csr() {
     let primary = Cluster::form(1);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut agent = Agent::new("agent", scratch.path());
     agent.start(Some(&secondary.agent_token("web-1")));

@@ -17,7 +17,7 @@ fn expect_working(cluster: &Cluster, service: &str) {
 
 #[test]
 fn servers_join_issue_and_fail_over_with_a_round_trip_of_200_ms() {
-    let mut cluster = Cluster::form_over(3, &Wan::new(Duration::from_millis(100)));
+    let mut cluster = Cluster::builder(3).links(&Wan::new(Duration::from_millis(100))).form();
     expect_working(&cluster, "web");
 
     let leader = cluster.leader();
@@ -34,7 +34,7 @@ fn servers_join_issue_and_fail_over_with_a_round_trip_of_200_ms() {
 #[ignore = "run by .ci/full slow"]
 fn status_reports_latency_without_a_leader_and_its_advice_works() {
     let links = Wan::new(Duration::ZERO);
-    let mut cluster = Cluster::form_over(2, &links);
+    let mut cluster = Cluster::builder(2).links(&links).form();
 
     links.set_delay(Duration::from_millis(600));
     let problem = wait::until("status to report the latency", || {

@@ -56,7 +56,7 @@ fn wait_for_error(cluster: &Cluster, text: &str) {
 
 #[test]
 fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
-    let cluster = Cluster::form_with(1, &["--trust-domain", "own.test"]);
+    let cluster = Cluster::builder(1).flags(&["--trust-domain", "own.test"]).form();
     let partner = Partner::new();
     let endpoint = partner.endpoint(SERVER, &TLS13);
     let unknown = json!({ "kty": "new", "use": "jwt-svid", "kid": "a" });
@@ -322,7 +322,7 @@ fn https_web_checks_the_system_trust_store_and_the_host_name() {
     // with ETXTBSY.
     let install = ["-c", r#"printf %s "$0" >"$1" && chmod +x "$1""#, &script];
     assert!(Command::new("sh").args(install).arg(&program).status().expect("failed to run sh").success());
-    let cluster = Cluster::form_with_binary(&program, 1);
+    let cluster = Cluster::builder(1).program(&program).form();
 
     let front = public_ca.endpoint("127.0.0.1", &TLS13);
     let back = public_ca.endpoint("127.0.0.1", &TLS12);
@@ -391,7 +391,7 @@ fn fetch_own(address: SocketAddr, version: Version) -> Result<(String, Value), S
 #[test]
 fn only_the_bundle_endpoint_accepts_tls_1_2() {
     let address = free_address();
-    let cluster = Cluster::form_with(1, &["--listen-bundle", &address.to_string()]);
+    let cluster = Cluster::builder(1).flags(&["--listen-bundle", &address.to_string()]).form();
 
     for version in [Version::TLS_1_2, Version::TLS_1_3] {
         wait::until("the current bundle", || {

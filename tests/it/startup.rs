@@ -94,7 +94,7 @@ fn a_restart_warns_about_tokens_and_settings_without_effect() {
 
 #[test]
 fn a_secondary_joins_through_server_address_when_the_tokens_address_is_unreachable() {
-    let primary = Cluster::form_with(1, &["--advertise-grpc", &free_address().to_string()]);
+    let primary = Cluster::builder(1).flags(&["--advertise-grpc", &free_address().to_string()]).form();
     let token = primary.federation_token("dc2");
 
     let directory = TempDir::new().expect("failed to create a temporary directory");

@@ -13,8 +13,8 @@ use serde_json::json;
 
 fn two_datacenters(primary_size: usize, secondary_size: usize) -> (Wan, Cluster, Cluster) {
     let wan = Wan::new(Duration::from_millis(5));
-    let primary = Cluster::form_primary(primary_size, &wan);
-    let secondary = Cluster::form_secondary(secondary_size, "dc2", &primary);
+    let primary = Cluster::builder(primary_size).wan(&wan).form();
+    let secondary = Cluster::builder(secondary_size).secondary("dc2", &primary).form();
     (wan, primary, secondary)
 }
 
@@ -155,7 +155,7 @@ fn a_secondary_joins_through_external_addresses_and_keeps_them_after_a_restart()
     // Nothing listens at the addresses that the primary advertises.
     let grpc = free_address().to_string();
     let wan = free_address().to_string();
-    let primary = Cluster::form_with(1, &["--advertise-grpc", &grpc, "--advertise-wan", &wan]);
+    let primary = Cluster::builder(1).flags(&["--advertise-grpc", &grpc, "--advertise-wan", &wan]).form();
 
     let grpc = primary.any().grpc.to_string();
     let wan = primary.any().wan.to_string();

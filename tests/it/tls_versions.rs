@@ -21,7 +21,7 @@ fn https_refuses_tls_1_2_by_default() {
 
 #[test]
 fn min_tls_version_enables_tls_1_2_for_https_but_not_for_agents() {
-    let cluster = Cluster::form_with(1, &["--https-min-tls-version", "1.2"]);
+    let cluster = Cluster::builder(1).flags(&["--https-min-tls-version", "1.2"]).form();
 
     assert_handshake(cluster.any().https, "-tls1_3", true);
     assert_handshake(cluster.any().https, "-tls1_2", true);
@@ -33,7 +33,7 @@ fn the_istio_listener_accepts_tls_1_2_only_on_request() {
     for (flags, accepts_tls12) in [(vec![], false), (vec!["--https-min-tls-version", "1.2"], true)] {
         let address = free_address();
         let listener = address.to_string();
-        let _cluster = Cluster::form_with(1, &[vec!["--listen-istio", &listener], flags].concat());
+        let _cluster = Cluster::builder(1).flags(&[vec!["--listen-istio", &listener], flags].concat()).form();
 
         assert_handshake(address, "-tls1_3", true);
         assert_handshake(address, "-tls1_2", accepts_tls12);

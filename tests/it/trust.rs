@@ -34,8 +34,8 @@ fn published_key_ids(server: &Server) -> Result<Vec<String>, String> {
 #[test]
 fn jwt_keys_are_published_in_every_datacenter_and_survive_a_restart() {
     let wan = Wan::new(Duration::from_millis(5));
-    let mut primary = Cluster::form_primary(1, &wan);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut primary = Cluster::builder(1).wan(&wan).form();
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let get = |cluster: &Cluster| {
         let arguments = ["jwt", "get", "web", "--audience", "sts.example.org"];
         let output = wait::until("a JWT-SVID", || cluster.carrack(&arguments).output_or_reason());
@@ -153,7 +153,7 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
     let form = |trust_domain: &str| {
         let bundle = free_address();
         let flags = ["--trust-domain", trust_domain, "--listen-bundle", &bundle.to_string()];
-        (Cluster::form_with(1, &flags), bundle)
+        (Cluster::builder(1).flags(&flags).form(), bundle)
     };
     let (local, _) = form("here.org");
     let (partner, address) = form("there.org");
@@ -208,7 +208,7 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
 
 #[test]
 fn intentions_are_suggested_from_observed_connections() {
-    let cluster = Cluster::form_with(1, &["--default-intention-policy", "allow"]);
+    let cluster = Cluster::builder(1).flags(&["--default-intention-policy", "allow"]).form();
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let agent = agent(&cluster, directory.path(), &[]);
     let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots without a token");

@@ -273,7 +273,7 @@ fn the_cookie_is_secure_over_tls_and_a_setting_turns_the_ui_off() {
         .expect("failed to run curl; check that it is installed");
     assert!(String::from_utf8_lossy(&output.stdout).contains("; SameSite=Strict; Secure"), "{output:?}");
 
-    let disabled = Cluster::form_with(1, &["--ui-disabled"]);
+    let disabled = Cluster::builder(1).flags(&["--ui-disabled"]).form();
     assert_eq!(["/ui", "/ui/sign-in"].map(|path| get(&disabled.any().client(), path).status), [501; 2]);
     assert!(disabled.carrack(&["ui"]).errors.contains("ui.disabled"));
 }

@@ -31,9 +31,9 @@ pub(crate) fn wait_for_problems(cluster: &Cluster, expected: &[&str]) {
 
 fn federation() -> (Wan, Cluster, Cluster) {
     let wan = Wan::new(Duration::from_millis(5));
-    let primary = Cluster::form_primary(1, &wan);
+    let primary = Cluster::builder(1).wan(&wan).form();
     primary.carrack(&["intention", "create", "--allow", "*", "web"]).expect_output();
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     (wan, primary, secondary)
 }
 

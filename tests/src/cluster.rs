@@ -1,13 +1,15 @@
 //! Forms a datacenter of real server processes with the commands from the README.
 
-use std::{path::Path, time::Duration};
+mod builder;
+
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use self::builder::ClusterBuilder;
 use crate::{
-    binary,
     command::CommandResult,
     issuance::IssuanceLog,
     server::{Server, Start},
@@ -15,8 +17,6 @@ use crate::{
     wan::Wan,
 };
 
-/// The names of the servers, in the order in which they join.
-const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// The error codes with which a request can fail during an election.
 const ELECTION_CODES: [&str; 2] = ["no_leader", "outcome_unknown"];
 
@@ -41,132 +41,12 @@ impl Cluster {
     /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form(size: usize) -> Self {
-        Self::form_with(size, &[])
+        Self::builder(size).form()
     }
 
-    /// Like [`Self::form`], with extra flags for each server.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_with(size: usize, flags: &[&str]) -> Self {
-        Self::bootstrap(size, flags, None, None, None, None)
-    }
-
-    /// Like [`Self::form`], but runs `program` instead of the build under test.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_with_binary(program: &Path, size: usize) -> Self {
-        Self::form_with_binary_and_flags(program, size, &[])
-    }
-
-    /// Like [`Self::form_with`], but runs `program` instead of the build under test.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_with_binary_and_flags(program: &Path, size: usize, flags: &[&str]) -> Self {
-        Self::bootstrap(size, flags, None, None, Some(program), None)
-    }
-
-    /// Forms a datacenter whose servers reach each other over `links`, with the default Raft timing.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_over(size: usize, links: &Wan) -> Self {
-        Self::bootstrap(size, &[], None, None, None, Some(links.clone()))
-    }
-
-    /// Forms a primary datacenter that secondaries reach over `wan`.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_primary(size: usize, wan: &Wan) -> Self {
-        Self::bootstrap(size, &[], Some(wan.clone()), None, None, None)
-    }
-
-    /// Forms a secondary datacenter of `size` voters on the primary's WAN.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_secondary(size: usize, datacenter: &str, primary: &Self) -> Self {
-        Self::form_secondary_with(size, datacenter, primary, &[])
-    }
-
-    /// Like [`Self::form_secondary`], with more flags for the first server.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_secondary_with(size: usize, datacenter: &str, primary: &Self, flags: &[&str]) -> Self {
-        Self::form_secondary_with_binary(binary::carrack(), size, datacenter, primary, flags)
-    }
-
-    /// Like [`Self::form_secondary_with`], but runs `program` instead of the build under test.
-    ///
-    /// # Panics
-    /// Panics if the cluster does not form in time.
-    #[track_caller]
-    pub fn form_secondary_with_binary(
-        program: &Path,
-        size: usize,
-        datacenter: &str,
-        primary: &Self,
-        flags: &[&str],
-    ) -> Self {
-        let token = primary.federation_token(datacenter);
-        let primary_tokens = Some((token.as_str(), primary.token.as_str()));
-        Self::bootstrap(
-            size,
-            &[&["--datacenter", datacenter], flags].concat(),
-            primary.wan.clone(),
-            primary_tokens,
-            Some(program),
-            None,
-        )
-    }
-
-    /// Bootstraps a datacenter. For a secondary, `primary_tokens` holds the federation token and the management token.
-    #[track_caller]
-    fn bootstrap(
-        size: usize,
-        flags: &[&str],
-        wan: Option<Wan>,
-        primary_tokens: Option<(&str, &str)>,
-        program: Option<&Path>,
-        links: Option<Wan>,
-    ) -> Self {
-        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-        let mut first = Server::new(NAMES[0], directory.path());
-        first.program = program.map(Path::to_owned);
-        first.advertised_wan = wan.as_ref().map(|wan| wan.proxy_for(first.wan));
-        first.advertised_raft_and_grpc =
-            links.as_ref().map(|links| (links.proxy_for(first.raft), links.proxy_for(first.grpc)));
-        first.has_default_timing = links.is_some();
-
-        first.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let restart_flags = first.flags.clone();
-        if !restart_flags.iter().any(|flag| flag == "--recovery-recipient") {
-            first.flags.push("--without-recovery".into());
-        }
-        first.start(primary_tokens.map_or(Start::Bootstrap, |(token, _)| Start::BootstrapSecondary(token)));
-        first.flags = restart_flags;
-        first.wait_until_ready();
-
-        let token = primary_tokens.map_or_else(|| bootstrap_acl(&first), |(_, management)| management.to_owned());
-        let mut cluster = Self { servers: vec![first], token, join_tokens: Vec::new(), wan, links, directory };
-        cluster.wait_until_known(&cluster.token);
-
-        for name in &NAMES[1..size] {
-            cluster.add(name);
-        }
-        cluster.wait_until_all_issue();
-        cluster
+    /// Returns a builder for a datacenter of `size` voters.
+    pub fn builder<'a>(size: usize) -> ClusterBuilder<'a> {
+        ClusterBuilder::new(size)
     }
 
     /// Waits until every running server has replicated the ACL token.
@@ -463,14 +343,4 @@ impl Cluster {
         wait::until("a certificate", || self.any().client().with_token(&self.token).read(&path));
         start.elapsed()
     }
-}
-
-#[track_caller]
-fn bootstrap_acl(server: &Server) -> String {
-    let output = wait::until("the ACL bootstrap", || {
-        server.carrack("", &["acl", "bootstrap", "--format", "json"]).output_or_reason()
-    });
-
-    let output: Value = serde_json::from_str(&output).expect("the `acl bootstrap` output is not JSON");
-    output["SecretID"].as_str().expect("the bootstrap token has no `SecretID`").to_owned()
 }

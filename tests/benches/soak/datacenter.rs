@@ -38,7 +38,8 @@ pub(super) struct Datacenter {
 
 impl Datacenter {
     pub(super) fn start(audit_size_max: &str) -> anyhow::Result<Self> {
-        let cluster = Cluster::form_with(3, &[&SERVER_FLAGS[..], &["--audit-size-max", audit_size_max]].concat());
+        let cluster =
+            Cluster::builder(3).flags(&[&SERVER_FLAGS[..], &["--audit-size-max", audit_size_max]].concat()).form();
         let operators = Vec::from_iter(cluster.servers.iter().map(|server| server.client().with_token(&cluster.token)));
         let trust_domain = text(&cluster.any().status(&cluster.token).map_err(Error::msg)?, "/TrustDomain")?;
         put(&operators[0], "/v1/carrack/service-names", &json!({ "Service": SERVICE, "Add": [DNS_NAME] }))?;

@@ -118,7 +118,7 @@ impl Consul {
     }
 
     pub(crate) fn form_carrack(&self, size: usize) -> Cluster {
-        Cluster::form_with(size, &["--trust-domain", &self.trust_domain])
+        Cluster::builder(size).flags(&["--trust-domain", &self.trust_domain]).form()
     }
 
     pub(crate) fn import_snapshot(&self, cluster: &Cluster, flags: &[&str]) -> CommandResult {

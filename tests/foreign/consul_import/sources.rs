@@ -102,7 +102,7 @@ fn finishing_waits_for_the_longer_leaf_ttl_of_a_secondary() {
     let consul = Consul::start(json!({}));
     let primary = consul.form_carrack(1);
     consul.import_snapshot(&primary, &[]).expect_output();
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let mut export = json!(carrack_server::consul::ConsulExport::default());
     export["Roots"] = consul.client.read("/v1/connect/ca/roots").unwrap()["Roots"].clone();

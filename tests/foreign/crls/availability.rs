@@ -103,8 +103,8 @@ fn revoke_a_leaf(verifiers: &Verifiers) {
 #[ignore = "run by .ci/full slow"]
 fn no_handshake_fails_through_rotations_and_outages() {
     let wan = Wan::new(Duration::from_millis(20));
-    let primary = Cluster::form_primary(1, &wan);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&wan).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut verifiers = Verifiers::start(primary, Some(secondary));
     let load = Load::default();
     load.check(&verifiers, "the start", &[]);
@@ -152,7 +152,7 @@ fn no_handshake_fails_through_an_issuer_renewal() {
     // A 30-hour issuer is renewed after 13.5 to 16.5 hours. The server's clock starts in the past, so that its
     // certificates are valid by the verifiers' real clocks.
     let clock = Clock::wrong_by("-17h");
-    let cluster = Cluster::form_with_binary(&clock.program(), 1);
+    let cluster = Cluster::builder(1).program(&clock.program()).form();
     cluster.carrack(&["ca", "config", "LeafCertTTL=10h", "IntermediateCertTTL=30h"]).expect_output();
     rotate(&cluster);
     clock.set("-4h");

@@ -23,8 +23,8 @@ fn wait_for_responder(clients: [SocketAddr; 2], expected: &str) {
 
 #[test]
 fn an_upstream_accepts_only_its_datacenters_and_fails_over_between_them() {
-    let primary = Cluster::form_primary(1, &Wan::new(Duration::ZERO));
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let primary = Cluster::builder(1).wan(&Wan::new(Duration::ZERO)).form();
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let meshes = [primary, secondary].map(Mesh::with_servers);
     let dc1 = &meshes[0];
     dc1.run(&["intention", "create", "--allow", "api", "web"]);

@@ -152,7 +152,7 @@ fn a_revoked_server_is_rejected() {
 #[test]
 fn a_revoked_server_of_a_secondary_is_rejected() {
     let verifiers = Verifiers::start();
-    let secondary = Cluster::form_secondary(2, "dc2", &verifiers.mesh.cluster);
+    let secondary = Cluster::builder(2).secondary("dc2", &verifiers.mesh.cluster).form();
     let stolen = verifiers.steal_from(&secondary.servers[1]);
 
     verifiers.mesh.run(&["ca", "revoke", "--server", "dc2/b"]);
@@ -163,7 +163,7 @@ fn a_revoked_server_of_a_secondary_is_rejected() {
 #[test]
 fn a_revoked_datacenter_is_rejected() {
     let verifiers = Verifiers::start();
-    let secondary = Cluster::form_secondary(1, "dc2", &verifiers.mesh.cluster);
+    let secondary = Cluster::builder(1).secondary("dc2", &verifiers.mesh.cluster).form();
     let stolen = verifiers.steal_from(secondary.any());
     // Get this leaf before revoking dc2: the secondary stops issuing if it replicates its own revocation before the
     // primary closes the connection.

@@ -122,8 +122,8 @@ fn the_client_works_in_a_secondary_datacenter() {
 
     isolation::on_loopback(|| {
         let wan = Wan::new(Duration::ZERO);
-        let primary = Cluster::form_primary(1, &wan);
-        let secondary = Cluster::form_secondary(1, "dc2", &primary);
+        let primary = Cluster::builder(1).wan(&wan).form();
+        let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
         run(&program, secondary.any().http, &primary.token, COMMON_SCENARIOS);
     });

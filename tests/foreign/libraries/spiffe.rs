@@ -47,7 +47,7 @@ impl Domain {
     fn form(name: &'static str) -> Self {
         let bundle_endpoint = free_address();
         let listen = format!("--listen-bundle={bundle_endpoint}");
-        let cluster = Cluster::form_with(1, &["--trust-domain", name, &listen, "--bundle-refresh-hint=3s"]);
+        let cluster = Cluster::builder(1).flags(&["--trust-domain", name, &listen, "--bundle-refresh-hint=3s"]).form();
 
         let (cluster, agent, directory, socket) = add_agent(cluster, &["web"]);
         Self { name, bundle_endpoint, cluster, agent, socket, directory }

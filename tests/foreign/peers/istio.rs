@@ -39,7 +39,9 @@ impl Datacenter {
     }
 
     fn primary_with(settings: &[&str]) -> Self {
-        Self::form(|flags| Cluster::form_with(1, &[flags, settings, &["--trust-domain", "cluster.local"]].concat()))
+        Self::form(|flags| {
+            Cluster::builder(1).flags(&[flags, settings, &["--trust-domain", "cluster.local"]].concat()).form()
+        })
     }
 
     fn form(form_cluster: impl FnOnce(&[&str]) -> Cluster) -> Self {
@@ -128,7 +130,8 @@ fn no_connection_fails_during_two_rotations_and_a_server_outage() {
 fn a_second_rotation_waits_for_an_outdated_sidecar_in_a_secondary() {
     run_isolated(|| {
         let primary = Datacenter::primary();
-        let secondary = Datacenter::form(|flags| Cluster::form_secondary_with(1, "dc2", &primary.cluster, flags));
+        let secondary =
+            Datacenter::form(|flags| Cluster::builder(1).secondary("dc2", &primary.cluster).flags(flags).form());
         let (mut web, mut api) = Pod::pair();
         web.start(&primary, FREQUENT_RENEWAL);
         api.start(&secondary, &[]);

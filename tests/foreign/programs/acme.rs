@@ -214,7 +214,7 @@ fn four_clients_renew_after_a_leader_kill_and_two_after_a_rotation() {
 fn four_clients_obtain_and_renew_in_a_secondary_whose_primary_is_down() {
     let mut primary = Cluster::form(1);
     assign_names(&primary);
-    let secondary = Cluster::form_secondary(3, "dc2", &primary);
+    let secondary = Cluster::builder(3).secondary("dc2", &primary).form();
     wait::until("the names to be replicated", || {
         let names = secondary.carrack(&["service", "names"]).output_or_reason()?;
         wait::holds(names.contains("localhost"), || names)

@@ -15,7 +15,7 @@ const PERMISSION: &str = "sign-revocation-list";
 fn a_root_in_an_hsm_signs_a_crl() {
     let host = Host::new();
     let hsm = Hsm::new(host.directory.path());
-    let cluster = Cluster::form_with_binary(&hsm.program, 1);
+    let cluster = Cluster::builder(1).program(&hsm.program).form();
     let _subscriber = host.renew(&cluster, "web", &["--crl"]);
     wait_for_crl_file(&host);
 

@@ -91,7 +91,7 @@ fn three_servers_move_their_wrapping_key_from_openbao_to_an_hsm_under_load() {
     let in_bao = |name| format!("vault:Address={},KeyName={name},TokenFile={token}", bao.address);
     let in_hsm =
         |name| format!("pkcs11:Module={},TokenLabel=roots,KeyLabel={name},PinFile={}", softhsm(), hsm.pin.display());
-    let mut cluster = Cluster::form_with_binary(&hsm.program, 3);
+    let mut cluster = Cluster::builder(3).program(&hsm.program).form();
     let needles = plaintext_keys(&mut cluster);
 
     migrate_under_load(&mut cluster, (&in_bao("carrack"), None));
@@ -200,7 +200,7 @@ fn an_hsm_key_that_needs_no_pin_is_reported_until_the_documented_key_replaces_it
     generate_hsm_key(&directory, "documented", &documented_keygen());
     let in_hsm =
         |name| format!("pkcs11:Module={},TokenLabel=roots,KeyLabel={name},PinFile={}", softhsm(), hsm.pin.display());
-    let mut cluster = Cluster::form_with_binary(&hsm.program, 2);
+    let mut cluster = Cluster::builder(2).program(&hsm.program).form();
 
     restart_with_keys(cluster.server("b"), &in_hsm("public"), None);
     wait_for_problem(&cluster.servers[0], &cluster.token, EXPOSED, Some("on server b, the key `public`"));

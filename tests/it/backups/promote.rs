@@ -51,8 +51,8 @@ fn export_root_key(operator: &Operator, cluster: &Cluster) -> String {
 fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_the_old_primary() {
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut old = Cluster::form(1);
-    let mut promoted = Cluster::form_secondary(1, "dc2", &old);
-    let mut other = Cluster::form_secondary(1, "dc3", &old);
+    let mut promoted = Cluster::builder(1).secondary("dc2", &old).form();
+    let mut other = Cluster::builder(1).secondary("dc3", &old).form();
     let agents = [agent(&promoted, "two", &directory), agent(&other, "three", &directory)];
     let hosts = agents.each_ref().map(|agent| agent.client().with_token(&old.token));
     let [valid_token, leaked] = [(); 2].map(|()| put(&old, "/v1/acl/token", &json!({})));
@@ -135,7 +135,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
 fn a_paused_promotion_issues_under_the_old_root_until_the_operator_continues() {
     for finish in [&["ca", "resume"][..], &["ca", "rotate", "--force-activate", "--yes"]] {
         let mut old = Cluster::form(1);
-        let promoted = Cluster::form_secondary(1, "dc2", &old);
+        let promoted = Cluster::builder(1).secondary("dc2", &old).form();
         let old_root = roots(&old).remove(0);
         old.kill_all();
 
@@ -158,7 +158,7 @@ fn a_paused_promotion_issues_under_the_old_root_until_the_operator_continues() {
 fn a_promotion_with_a_backup_keeps_the_root() {
     let operator = Operator::new();
     let mut old = operator.form(1);
-    let mut promoted = Cluster::form_secondary(1, "dc2", &old);
+    let mut promoted = Cluster::builder(1).secondary("dc2", &old).form();
     let root = roots(&old);
     let backup = operator.save(&old, "dc1.snap");
 
@@ -185,7 +185,7 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
     let operator = Operator::new();
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut old = operator.form(1);
-    let mut promoted = Cluster::form_secondary(1, "dc2", &old);
+    let mut promoted = Cluster::builder(1).secondary("dc2", &old).form();
     let config = json!({ "JWKSURL": "https://127.0.0.1:1/keys", "BoundAudiences": ["carrack"] });
     put(&old, "/v1/acl/auth-method", &json!({ "Name": "ci", "Type": "jwt", "Config": config }));
     put(&old, "/v1/acl/binding-rule", &json!({ "AuthMethod": "ci", "BindType": "service", "BindName": "build" }));
@@ -234,7 +234,7 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
 fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
     let operator = Operator::new();
     let mut old = operator.form(1);
-    let promoted = Cluster::form_secondary(1, "dc2", &old);
+    let promoted = Cluster::builder(1).secondary("dc2", &old).form();
     let root = roots(&old).remove(0);
     let key = export_root_key(&operator, &old);
 
@@ -260,7 +260,7 @@ fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
 fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
     let operator = Operator::new();
     let mut dc1 = operator.form(1);
-    let mut dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+    let mut dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
     let root = roots(&dc1);
     let key = operator.path("recovery.key");
@@ -296,7 +296,7 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
 #[test]
 fn a_second_promotion_is_refused_or_reported() {
     let mut old = Cluster::form(1);
-    let [mut dc2, mut dc3] = ["dc2", "dc3"].map(|name| Cluster::form_secondary(1, name, &old));
+    let [mut dc2, mut dc3] = ["dc2", "dc3"].map(|name| Cluster::builder(1).secondary(name, &old).form());
     let token = put(&old, "/v1/acl/token", &json!({}));
     [&dc2, &dc3].into_iter().for_each(|secondary| wait_for_token(secondary, &token, true));
     wait::until("the secondaries to reach each other", || {
@@ -328,8 +328,8 @@ fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_expor
     let operator = Operator::new();
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let flags = ["--recovery-recipient", &operator.recipient, "--trust-domain", "mesh.example"];
-    let mut old = Cluster::form_with(1, &flags);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &old);
+    let mut old = Cluster::builder(1).flags(&flags).form();
+    let mut secondary = Cluster::builder(1).secondary("dc2", &old).form();
     let mut agent = agent(&old, "host", &directory);
     let root = roots(&old).remove(0);
     let local = put(&secondary, "/v1/acl/token", &json!({ "Local": true }));
@@ -342,7 +342,7 @@ fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_expor
     export_root_key(&operator, &old);
     old.kill_all();
 
-    let rebuilt = Cluster::form_with(1, &flags);
+    let rebuilt = Cluster::builder(1).flags(&flags).form();
     let [key, certificate] = [("PrivateKey", "root.key"), ("RootCert", "root/root.pem")]
         .map(|(name, file)| format!("{name}=@{}", operator.path(file)));
     rebuilt.carrack(&["ca", "config", &key, &certificate]).expect_output();

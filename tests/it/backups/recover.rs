@@ -60,7 +60,7 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     let operator = Operator::new();
     let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = agent(&primary, "host", &hosts);
     let [valid_token, leaked] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
     wait_for_token(&secondary, &leaked, true);
@@ -167,7 +167,7 @@ fn agents_and_secondaries_leave_a_fenced_server() {
     let operator = Operator::new();
     let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = agent(&primary, "host", &hosts);
     let token = put(&primary, "/v1/acl/token", &json!({ "ServiceIdentities": [{ "ServiceName": "web" }] }));
     let backup = operator.save(&primary, "one.snap");
@@ -204,7 +204,7 @@ fn agents_and_secondaries_leave_a_fenced_server() {
 fn a_recovered_secondary_follows_its_primary_again() {
     let operator = Operator::new();
     let primary = Cluster::form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     secondary.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
     let local = put(&secondary, "/v1/acl/token", &json!({ "Local": true }));
     let backup = operator.save(&secondary, "dc2.snap");
@@ -229,7 +229,7 @@ fn a_failed_join_does_not_delay_the_replacement_of_a_lost_root() {
     let operator = Operator::new();
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     // The recovered primary learns of the newer root, but lacks its key. The stopped agent prolongs its replacement.
     agent(&primary, "stopped", &directory).kill();
@@ -310,7 +310,7 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     let new = Operator::new();
     let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = leaked.form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = agent(&primary, "host", &hosts);
     let old_root = roots(&primary).remove(0);
     let backup = leaked.save(&primary, "stolen.snap");
@@ -356,7 +356,8 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
 fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_reported_after_a_promotion() {
     let operator = Operator::new();
     let mut primary = operator.form(1);
-    let [mut survivor, revoked, removed] = ["dc2", "dc3", "dc4"].map(|name| Cluster::form_secondary(1, name, &primary));
+    let [mut survivor, revoked, removed] =
+        ["dc2", "dc3", "dc4"].map(|name| Cluster::builder(1).secondary(name, &primary).form());
     drop((revoked, removed));
     let backup = operator.save(&primary, "old.snap");
 

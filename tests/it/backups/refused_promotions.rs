@@ -30,7 +30,7 @@ fn expect_refused_claim(primary: &Cluster, claimant: &Cluster, reason: &str) {
 #[test]
 fn a_revoked_server_cannot_fence_the_primary() {
     let mut primary = Cluster::form(1);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     put(&primary, "/v1/carrack/ca/server-revocation", &json!({ "Datacenter": "dc2", "NodeID": 1 }));
 
     // The server receives its revocation, but its open stream of tokens is closed.
@@ -58,7 +58,7 @@ fn a_revoked_server_cannot_fence_the_primary() {
 #[test]
 fn a_revoked_leader_leaves_and_its_datacenter_can_be_promoted_with_a_new_server_ca() {
     let mut primary = Cluster::form(1);
-    let mut secondary = Cluster::form_secondary(2, "dc2", &primary);
+    let mut secondary = Cluster::builder(2).secondary("dc2", &primary).form();
     let leader = secondary.leader();
 
     primary.carrack(&["ca", "revoke", "--server", &format!("dc2/{leader}")]).expect_output();
@@ -75,8 +75,8 @@ fn a_revoked_leader_leaves_and_its_datacenter_can_be_promoted_with_a_new_server_
 #[test]
 fn a_revoked_leader_leaves_so_that_another_server_can_hand_back() {
     let mut old = Cluster::form(1);
-    let mut dc3 = Cluster::form_secondary(1, "dc3", &old);
-    let dc2 = Cluster::form_secondary(1, "dc2", &old);
+    let mut dc3 = Cluster::builder(1).secondary("dc3", &old).form();
+    let dc2 = Cluster::builder(1).secondary("dc2", &old).form();
     wait_for_field(&dc2, "dc3", "NoPromotion", &json!(false));
     old.kill_all();
     dc2.carrack(&["federation", "promote"]).expect_output();
@@ -98,7 +98,7 @@ fn a_forbidden_promotion_needs_an_override_and_fences_nothing() {
     expect_failure(&primary.carrack(&["federation", "forbid-promotion", "dc9"]), "there is no datacenter");
 
     // The secondary joins with a second token, which does not reset the policy.
-    let secondary = Cluster::form_secondary(1, &text(&token, "Datacenter"), &primary);
+    let secondary = Cluster::builder(1).secondary(&text(&token, "Datacenter"), &primary).form();
     wait::until("dc2 to receive the policy", || {
         wait::holds(client(&secondary).read("/v1/carrack/federation")?["NoPromotion"] == true, String::new)
     });
@@ -120,8 +120,8 @@ fn a_forbidden_promotion_needs_an_override_and_fences_nothing() {
 #[test]
 fn a_forbidden_promotion_blocks_no_other_and_stays_forbidden_after_a_reattachment() {
     let mut old = Cluster::form(1);
-    let dc2 = Cluster::form_secondary(1, "dc2", &old);
-    let mut dc3 = Cluster::form_secondary(1, "dc3", &old);
+    let dc2 = Cluster::builder(1).secondary("dc2", &old).form();
+    let mut dc3 = Cluster::builder(1).secondary("dc3", &old).form();
     assert_eq!(run_json(&old, &["federation", "forbid-promotion", "dc3"]), json!({ "NoPromotion": true }));
     wait_for_field(&dc2, "dc3", "NoPromotion", &json!(true));
 

@@ -123,7 +123,7 @@ fn a_secondary_backs_up_its_first_replication_and_is_promoted_from_a_shared_dire
     }
 
     let flags = ["--recovery-recipient", &operator.recipient, "--backup-directory", &shared];
-    let secondary = Cluster::form_secondary_with(1, "dc2", &primary, &flags);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).flags(&flags).form();
     wait_for_backup(&operator, &shared, |summary| summary["Counts"]["Tokens"].as_u64() > Some(TOKENS));
 
     let key = operator.path("recovery.key");

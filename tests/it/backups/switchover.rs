@@ -25,8 +25,8 @@ fn the_role_moves_and_returns_while_another_secondary_is_down() {
     dc1.carrack(&["ca", "schedule", "2160h"]).expect_output();
     let active_root = roots(&dc1).remove(0);
 
-    let mut dc3 = Cluster::form_secondary(1, "dc3", &dc1);
-    let dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+    let mut dc3 = Cluster::builder(1).secondary("dc3", &dc1).form();
+    let dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
     dc3.kill_all();
     let token = put(&dc1, "/v1/acl/token", &json!({}));
@@ -62,7 +62,7 @@ fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
     let dc1 = operator.form(1);
     let outdated_backup = operator.save(&dc1, "outdated.snap");
     dc1.carrack(&["ca", "rotate", "--watch"]).expect_output();
-    let dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+    let dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
 
     assert_eq!(switch_over(&operator, &dc1, "dc2", &[]).code, Some(2));
     expect_failure(&switch_over(&Operator::new(), &dc2, "dc2", &[]), "the recovery key cannot decrypt");
@@ -94,7 +94,7 @@ fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
 fn a_fenced_primary_resumes_only_after_its_target_has_stopped() {
     let operator = Operator::new();
     let dc1 = operator.form(1);
-    let mut dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+    let mut dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
     assert_eq!(switch_over(&operator, &dc1, "dc1", &[]).code, Some(2));
 

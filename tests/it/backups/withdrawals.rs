@@ -52,7 +52,7 @@ fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
 fn an_older_and_then_a_newer_backup_lose_only_the_deleted_tokens() {
     let operator = Operator::new();
     let mut primary = operator.form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let older = operator.save(&primary, "older.snap");
     let [valid_token, deleted] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
     let newer = operator.save(&primary, "newer.snap");
@@ -75,7 +75,7 @@ fn an_older_and_then_a_newer_backup_lose_only_the_deleted_tokens() {
 fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss_of_its_management_token() {
     let operator = Operator::new();
     let mut primary = operator.form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let first = client(&primary).read("/v1/acl/token/self").expect("failed to read the management token");
     put(&primary, "/v1/acl/policy", &json!({ "Name": "status", "Rules": "operator = \"read\"" }));
     let reader = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "status" }] }));

@@ -71,10 +71,10 @@ fn wait_for_log(server: &Server, text: &str) {
 
 #[test]
 fn before_bootstrap_only_a_valid_token_replaces_the_stored_one() {
-    let primary = Cluster::form_with(1, &[TRUST_DOMAIN]);
+    let primary = Cluster::builder(1).flags(&[TRUST_DOMAIN]).form();
     let expired = create_token(&primary, &["--ttl=1s"]);
     let expired_by = wait::now() + Duration::from_secs(2);
-    let other_primary = Cluster::form_with(1, &[TRUST_DOMAIN, "--datacenter=other"]);
+    let other_primary = Cluster::builder(1).flags(&[TRUST_DOMAIN, "--datacenter=other"]).form();
     let other_domain = Cluster::form(1);
 
     let directory = TempDir::new().expect("failed to create a temporary directory");
@@ -105,14 +105,14 @@ fn before_bootstrap_only_a_valid_token_replaces_the_stored_one() {
 
 #[test]
 fn after_bootstrap_a_new_token_joins_the_same_primary_under_its_new_server_ca() {
-    let primary = Cluster::form_with(1, &[TRUST_DOMAIN]);
+    let primary = Cluster::builder(1).flags(&[TRUST_DOMAIN]).form();
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut secondary = new_secondary(&directory);
     secondary.start(Start::BootstrapSecondary(&interrupted_token(&primary, UNTIL_BOOTSTRAPPED)));
     wait_for_log(&secondary, "has not finished joining");
     primary.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
 
-    let same_name = Cluster::form_with(1, &[TRUST_DOMAIN]);
+    let same_name = Cluster::builder(1).flags(&[TRUST_DOMAIN]).form();
     restart(&mut secondary, &same_name.federation_token("dc2"));
     wait_for_log(&secondary, "the token is from another primary");
 

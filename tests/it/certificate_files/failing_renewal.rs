@@ -45,7 +45,7 @@ fn roots_are_updated_and_reloaded_after_the_token_is_deleted() {
 
     // A wrong server address must not replace the roots.
     let arguments = ["leaf", "get", "web", "--renew", "--out", &path("restarted")];
-    let other = Cluster::form_with(1, &["--trust-domain", "other.test"]);
+    let other = Cluster::builder(1).flags(&["--trust-domain", "other.test"]).form();
     assert_eq!(other.any().carrack(secret, &arguments).code, Some(1));
     assert_eq!(read("restarted/roots.pem").unwrap(), old_roots);
 

@@ -74,7 +74,7 @@ fn deleted_files_and_sockets_are_restored_while_the_servers_are_down() {
 fn servers_and_agents_respond_and_stop_while_their_reads_are_blocked() {
     let scratch = tempfile::tempdir().unwrap();
     let path = |name: &str| scratch.path().join(name);
-    let mut cluster = Cluster::form_with(1, &["--wrapping-key", &write_wrapping_key(&path("key"))]);
+    let mut cluster = Cluster::builder(1).flags(&["--wrapping-key", &write_wrapping_key(&path("key"))]).form();
     let mut agent = agent_with_files(&cluster, scratch.path());
 
     replace_with_pipe(&path("key"));

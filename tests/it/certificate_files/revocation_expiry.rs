@@ -30,7 +30,7 @@ fn check_revoked_until_expiry(cluster: &Cluster, leaf: &Value) -> Result<(), Str
 #[test]
 fn an_early_expiry_time_does_not_shorten_the_revocation_of_a_secondarys_certificate() {
     let primary = Cluster::form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let client = secondary.any().client().with_token(&secondary.token);
     let [first, second] = ["api", "web"].map(|service| expect_leaf(&client, service));
 

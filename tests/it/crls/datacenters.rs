@@ -20,7 +20,7 @@ fn issue(cluster: &Cluster, service: &str) -> Leaf {
 fn revocations_reach_both_datacenters_and_a_secondary_revokes_while_the_primary_is_down() {
     let mut primary = Cluster::form(1);
     let scratch = temporary_directory();
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let (_first, in_primary) = subscribe(&primary, &scratch.path().join("dc1"));
     let (_second, in_secondary) = subscribe(&secondary, &scratch.path().join("dc2"));
     let assert_in_both = |leaf: &Leaf, expected| {
@@ -54,7 +54,7 @@ fn revocations_reach_both_datacenters_and_a_secondary_revokes_while_the_primary_
 fn a_remote_certificate_under_a_revoked_root_is_not_reported_as_missing_from_the_crls() {
     let primary = Cluster::form(1);
     let scratch = temporary_directory();
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let _subscriber = subscribe(&primary, scratch.path());
     let stolen = issue(&secondary, "stolen");
     let operator = client(&primary);
@@ -75,7 +75,7 @@ fn a_remote_certificate_under_a_revoked_root_is_not_reported_as_missing_from_the
 fn a_recovered_primary_gets_missing_crls_from_a_secondary_and_does_not_restore_a_withdrawn_one() {
     let operator = Operator::new();
     let mut primary = operator.form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let (_renewal, in_secondary) = subscribe(&secondary, &operator.directory().join("dc2"));
     let withdrawn = issue(&primary, "withdrawn");
     in_secondary.assert(&withdrawn, VALID);

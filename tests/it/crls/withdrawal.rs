@@ -105,7 +105,7 @@ fn a_secondarys_only_issuer_is_withdrawn_after_its_certificates_are_renewed() {
     let primary = Cluster::form(1);
     let scratch = temporary_directory();
     primary.carrack(&["intention", "create", "--allow", "api", "web"]).expect_output();
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let (renewal, verifier) = subscribe(&secondary, &scratch.path().join("tls"));
     let host = agent(&secondary, "host", &scratch);

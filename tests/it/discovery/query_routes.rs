@@ -30,8 +30,8 @@ fn assert_refused(client: &Http, status: u16, fragment: &str) {
 #[test]
 fn execution_skips_a_dead_datacenter_and_never_hides_a_failure() {
     let dc1 = Datacenter::form();
-    let mut dc2 = Cluster::form_secondary(1, "dc2", &dc1.cluster);
-    let dc3 = Datacenter { cluster: Cluster::form_secondary(1, "dc3", &dc1.cluster) };
+    let mut dc2 = Cluster::builder(1).secondary("dc2", &dc1.cluster).form();
+    let dc3 = Datacenter { cluster: Cluster::builder(1).secondary("dc3", &dc1.cluster).form() };
     let token = &dc1.cluster.token;
 
     let primary = dc1.cluster.any().client().with_token(token);

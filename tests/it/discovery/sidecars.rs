@@ -15,7 +15,7 @@ const NEW_KEY_MESSAGE: &str = "logged in again with a new key";
 
 #[test]
 fn a_sidecar_waits_for_its_login_resumes_rejoins_and_leaves() {
-    let datacenter = Datacenter { cluster: Cluster::form_with(1, &["--inject-namespace=shop"]) };
+    let datacenter = Datacenter { cluster: Cluster::builder(1).flags(&["--inject-namespace=shop"]).form() };
     let kubernetes = create_auth_method(&datacenter);
     let tokens_before = list(&datacenter, "/v1/acl/tokens").len();
 

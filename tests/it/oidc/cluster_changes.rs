@@ -17,7 +17,7 @@ use crate::audit::put;
 
 #[test]
 fn a_server_that_joins_later_finishes_a_sign_in_and_no_secret_is_exposed() {
-    let mut fixture = Fixture::with_cluster(Cluster::form_with(1, &["--log-level", "debug"]));
+    let mut fixture = Fixture::with_cluster(Cluster::builder(1).flags(&["--log-level", "debug"]).form());
     let callback = fixture.authorize("sso");
 
     // Only `acl:write` reveals the secret. Writing back the placeholder that a reader sees must keep it.
@@ -118,8 +118,8 @@ fn a_callback_without_a_quorum_does_not_spend_the_code() {
 #[ignore = "run by .ci/full slow"]
 fn a_secondary_accepts_tokens_from_the_primary_and_creates_local_ones() {
     let wan = Wan::new(Duration::ZERO);
-    let primary = Fixture::with_cluster(Cluster::form_primary(1, &wan));
-    let secondary = Fixture::with_cluster(Cluster::form_secondary(1, "dc2", &primary.cluster));
+    let primary = Fixture::with_cluster(Cluster::builder(1).wan(&wan).form());
+    let secondary = Fixture::with_cluster(Cluster::builder(1).secondary("dc2", &primary.cluster).form());
 
     let callback = primary.authorize("sso");
     expect_refusal(&secondary.post(CALLBACK, &callback), 403, "State was modified");

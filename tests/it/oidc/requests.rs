@@ -12,8 +12,9 @@ use crate::audit::put;
 
 #[test]
 fn invalid_sign_in_requests_and_bare_id_tokens_are_refused() {
-    let fixture =
-        Fixture::with_cluster(Cluster::form_with(1, &["--inject-namespace=shop", "--inject-auth-method=sso"]));
+    let fixture = Fixture::with_cluster(
+        Cluster::builder(1).flags(&["--inject-namespace=shop", "--inject-auth-method=sso"]).form(),
+    );
 
     check_settings(&fixture);
     check_auth_url_fields(&fixture);

@@ -7,7 +7,7 @@ use super::*;
 /// Forms a datacenter, and returns it with the address of its Istio listener and its server CA.
 fn form() -> (Cluster, SocketAddr, Arc<RootCertStore>) {
     let address = free_address();
-    let cluster = Cluster::form_with(1, &["--listen-istio", &address.to_string()]);
+    let cluster = Cluster::builder(1).flags(&["--listen-istio", &address.to_string()]).form();
 
     let server_ca = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"));
     (cluster, address, store(&server_ca.expect("failed to read server-ca.pem")))

@@ -87,7 +87,7 @@ fn wait_for_text(cluster: &Cluster, arguments: &[&str], expected: &str) -> Strin
 #[test]
 fn a_second_rotation_waits_for_the_proxies_of_a_secondary() {
     let primary = Cluster::form(1);
-    let meshes = Meshes::form(|flags| Cluster::form_secondary_with(1, "dc2", &primary, flags));
+    let meshes = Meshes::form(|flags| Cluster::builder(1).secondary("dc2", &primary).flags(flags).form());
     let first_anchors = meshes.start_pods();
     let trust_domain = meshes.trust_domain();
 
@@ -130,7 +130,7 @@ fn a_second_rotation_waits_for_the_proxies_of_a_secondary() {
 
 #[test]
 fn a_revoked_root_is_reported_until_the_meshes_have_restarted() {
-    let meshes = Meshes::form(|flags| Cluster::form_with(1, flags));
+    let meshes = Meshes::form(|flags| Cluster::builder(1).flags(flags).form());
     let cluster = &meshes.cluster;
     meshes.start_pods();
 
@@ -164,7 +164,7 @@ fn a_revoked_root_is_reported_until_the_meshes_have_restarted() {
 
 #[test]
 fn a_pause_for_linkerd_is_reported_while_a_revoked_issuer_is_trusted() {
-    let meshes = Meshes::form(|flags| Cluster::form_with(1, flags));
+    let meshes = Meshes::form(|flags| Cluster::builder(1).flags(flags).form());
     let cluster = &meshes.cluster;
     meshes.start_pods();
 
@@ -186,7 +186,7 @@ fn a_pause_for_linkerd_is_reported_while_a_revoked_issuer_is_trusted() {
 
 #[test]
 fn a_mesh_with_another_trust_domain_is_reported_until_a_request_succeeds() {
-    let meshes = Meshes::form(|flags| Cluster::form_with(1, flags));
+    let meshes = Meshes::form(|flags| Cluster::builder(1).flags(flags).form());
     let anchors = anchors(&meshes.cluster);
 
     for _ in 0..5 {

@@ -36,7 +36,7 @@ fn authorize_denies_a_cross_signed_revoked_root_in_every_datacenter_and_agent() 
     let directory = tempfile::tempdir().unwrap();
     let primary = Cluster::form(1);
     primary.carrack(&["intention", "create", "--allow", "*", "web"]).expect_output();
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = agent(&secondary, "web-1", &directory);
 
     let first_root = active_root(&primary);

@@ -29,7 +29,7 @@ fn issued_hours(cluster: &Cluster, service: &str, ttl: Option<&str>) -> u64 {
 #[test]
 fn a_services_ttl_overrides_the_default_in_every_datacenter() {
     let primary = Cluster::form(1);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let wait_for_hours = |service: &str, expected: u64| {
         for cluster in [&primary, &secondary] {
             wait::until("the lifetime to apply", || {

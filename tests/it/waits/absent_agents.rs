@@ -64,7 +64,7 @@ fn a_stopped_agent_is_reported_only_after_it_misses_a_second_rotation() {
 #[ignore = "run by .ci/full slow"]
 fn remove_after_removes_only_the_disconnected_agent() {
     let directory = TempDir::new().unwrap();
-    let cluster = Cluster::form_with(1, &[&configure_removal(&directory, "1m")]);
+    let cluster = Cluster::builder(1).flags(&[&configure_removal(&directory, "1m")]).form();
     let _running = agent(&cluster, "running-host", &directory);
     let mut stopped = agent(&cluster, "stopped-host", &directory);
 

@@ -20,7 +20,7 @@ fn wait_for_jwt(server: &Server, token: &str) {
 #[test]
 fn a_new_server_signs_while_a_secondary_is_down_and_the_status_names_the_secondary() {
     let mut primary = Cluster::form(1);
-    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     wait_for_jwt(primary.any(), &primary.token);
 
     secondary.kill_all();

@@ -20,7 +20,7 @@ const LOCAL_PARTIES: [&str; 4] = [RETURNING, DISMISSED, REMOVED, RENEWAL];
 #[test]
 fn stopped_parties_that_trust_a_revoked_root_are_reported_until_they_return_or_are_dismissed_or_removed() {
     let mut primary = Cluster::form(1);
-    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let programs = ["returning", "dismissed", "removed", "remote", "renewal"].map(FileProgram::new);
     let [returning, dismissed, removed, remote, renewing] = &programs;

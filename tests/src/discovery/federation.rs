@@ -21,7 +21,7 @@ impl Federation {
     #[track_caller]
     pub fn form(services: &[&str]) -> Self {
         let primary = Datacenter::form();
-        let secondary = Datacenter { cluster: Cluster::form_secondary(1, "dc2", &primary.cluster) };
+        let secondary = Datacenter { cluster: Cluster::builder(1).secondary("dc2", &primary.cluster).form() };
         let trust_domain = primary.run("ca roots --field TrustDomain").trim().to_owned();
 
         let [to_dc1, to_dc2] = ["dc1", "dc2"].map(|datacenter| DatacenterRoute {

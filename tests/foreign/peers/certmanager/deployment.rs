@@ -64,7 +64,7 @@ impl Deployment {
             processes: ServerProcesses::new().expect("failed to create a temporary directory"),
             prerequisites,
             kubernetes: RealApiServer::start_with(&ADMISSION_POLICY_FLAGS).expect("failed to start the API server"),
-            cluster: Cluster::form_with(3, &["--trust-domain", "example.org"]),
+            cluster: Cluster::builder(3).flags(&["--trust-domain", "example.org"]).form(),
             load_balancer: free_address(),
         };
 

@@ -215,7 +215,7 @@ fn start_carrack(profile: Profile) -> Cluster {
     let wrapper = directory().join("carrack");
     script::write(&wrapper, &lines);
 
-    Cluster::form_with_binary(&wrapper, 1)
+    Cluster::builder(1).program(&wrapper).form()
 }
 
 /// Returns the guide's first code block for SPIRE that contains `text`.
