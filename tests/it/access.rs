@@ -1,0 +1,16 @@
+//! Authentication, authorization, the audit log, and the handling of secrets and untrusted input.
+
+mod acl;
+mod advisories;
+pub(crate) mod audit;
+pub(crate) mod audit_integrity;
+mod bad_input;
+mod intentions;
+mod kubernetes;
+mod kubernetes_operations;
+mod logins;
+mod namespaces;
+mod oidc;
+mod secrets;
+mod token_secrets;
+mod web_ui;

@@ -1,0 +1,14 @@
+//! The agent: its cache, its API, its socket and the certificate files that it writes.
+
+mod certificate_files;
+mod failover;
+mod faults;
+mod forwards;
+mod https;
+mod lifecycle;
+mod pod_agents;
+mod reads;
+mod responses;
+pub(crate) mod serving;
+mod socket;
+mod socket_workloads;

@@ -1,0 +1,8 @@
+//! Secondary datacenters, and federation with other trust domains.
+
+mod foreign_sources;
+mod other_datacenter;
+mod primary_outage;
+mod remote_callers;
+mod secondaries;
+pub(crate) mod trust;

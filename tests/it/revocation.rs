@@ -1,0 +1,7 @@
+//! The revocation of certificates, issuers, roots and servers, and the CRLs that publish it.
+
+mod compromise;
+mod crls;
+mod namespace_revocation;
+mod revoked_root;
+pub(crate) mod withdrawal;
