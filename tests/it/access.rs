@@ -2,8 +2,8 @@
 
 mod acl;
 mod advisories;
-pub(crate) mod audit;
-pub(crate) mod audit_integrity;
+mod audit;
+mod audit_integrity;
 mod bad_input;
 mod intentions;
 mod kubernetes;

@@ -9,6 +9,6 @@ mod lifecycle;
 mod pod_agents;
 mod reads;
 mod responses;
-pub(crate) mod serving;
+mod serving;
 mod socket;
 mod socket_workloads;

@@ -5,4 +5,4 @@ mod other_datacenter;
 mod primary_outage;
 mod remote_callers;
 mod secondaries;
-pub(crate) mod trust;
+mod trust;

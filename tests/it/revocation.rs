@@ -4,4 +4,4 @@ mod compromise;
 mod crls;
 mod namespace_revocation;
 mod revoked_root;
-pub(crate) mod withdrawal;
+mod withdrawal;

@@ -7,10 +7,11 @@ use std::{
     process::{Child, Stdio},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getuid, kill_process};
 
 use crate::{
     binary,
+    cluster::Cluster,
     command::{Carrack, CommandResult},
     http::Http,
     ports::free_address,
@@ -33,6 +34,34 @@ impl Agent {
     /// Creates a stopped agent with a free port and its own subdirectory of `directory`.
     pub fn new(name: &str, directory: &Path) -> Self {
         Self { http: free_address(), flags: Vec::new(), program: None, directory: directory.join(name), child: None }
+    }
+
+    /// Starts a new agent that joins `cluster` as `node`, and waits until it is ready.
+    #[track_caller]
+    pub fn join(cluster: &Cluster, node: &str, directory: &Path) -> Self {
+        let mut agent = Self::new(node, directory);
+        agent.start(Some(&cluster.agent_token(node)));
+        agent.wait_until_ready();
+        agent
+    }
+
+    /// Starts the agent `n1` with the Unix socket `agent.sock` in `directory`, and grants the current Unix user the
+    /// identities in `services`.
+    #[track_caller]
+    pub fn join_with_socket(cluster: &Cluster, directory: &Path, services: &[&str]) -> Self {
+        let mut agent = Self::new("n1", directory);
+        agent.flags = vec!["--listen-socket".into(), directory.join("agent.sock").display().to_string()];
+        agent.start(Some(&cluster.agent_token("n1")));
+        agent.wait_until_ready();
+
+        let selector = format!("unix.uid == {}", getuid().as_raw());
+        for service in services {
+            let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
+            cluster
+                .carrack(&[&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat())
+                .expect_output();
+        }
+        agent
     }
 
     fn arguments(&self, token: Option<&str>) -> Vec<String> {

@@ -150,3 +150,9 @@ impl CommandResult {
         serde_json::from_str(&output).unwrap_or_else(|error| panic!("{error} in {output}"))
     }
 }
+
+/// Asserts that the command exited with 1, and that its standard error contains `phrase`.
+#[track_caller]
+pub fn expect_failure(result: &CommandResult, phrase: &str) {
+    assert!(result.code == Some(1) && result.errors.contains(phrase), "expected `{phrase}`: {result:?}");
+}

@@ -141,6 +141,25 @@ impl Http {
     }
 }
 
+/// Sends a GET request, and returns the response whatever its status. Panics if no response arrives.
+#[track_caller]
+pub fn get(client: &Http, path: &str) -> HttpResponse {
+    client.send("GET", path, None).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// Sends a PUT request, and asserts that its status is 200.
+#[track_caller]
+pub fn put(client: &Http, path: &str, body: &Value) -> HttpResponse {
+    let response = client.send("PUT", path, Some(body)).expect("the HTTP request failed");
+    assert_eq!(response.status, 200, "{path}: {}", response.body);
+    response
+}
+
+/// Returns the ID under which the audit log records the request.
+pub fn request_id(response: &HttpResponse) -> &str {
+    response.header("x-carrack-request-id").expect("the response has no request ID")
+}
+
 /// Returns the runtime that synchronous tests use for async calls.
 pub fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();

@@ -1,10 +1,13 @@
-//! Issues a certificate with `carrack leaf get`, and locates the files that the command writes.
+//! Issues certificates through the HTTP API or with `carrack leaf get`, and locates the files that the command writes.
 
 use std::path::Path;
 
 use serde_json::Value;
 
-use crate::cluster::Cluster;
+use crate::{
+    cluster::Cluster,
+    http::{Http, get},
+};
 
 /// The identity of a leaf certificate and the paths of its files.
 #[derive(Clone, Debug)]
@@ -51,4 +54,17 @@ impl LeafFiles {
             key: file(&format!("{service}.key")),
         }
     }
+}
+
+/// Returns the path of Consul's route for the certificate of `service`.
+pub fn leaf_path(service: &str) -> String {
+    format!("/v1/agent/connect/ca/leaf/{service}")
+}
+
+/// Requests the certificate of `service`, and asserts that the status is 200.
+#[track_caller]
+pub fn expect_leaf(client: &Http, service: &str) -> Value {
+    let response = get(client, &leaf_path(service));
+    assert_eq!(response.status, 200, "{}", response.body);
+    response.json()
 }

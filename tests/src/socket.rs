@@ -3,7 +3,11 @@
 use std::path::Path;
 
 use hyper_util::rt::TokioIo;
-use tonic::transport::{Channel, Endpoint, Error, Uri};
+use tonic::{
+    Request,
+    metadata::MetadataValue,
+    transport::{Channel, Endpoint, Error, Uri},
+};
 
 /// Connects to the socket at this path.
 pub async fn connect(path: &Path) -> Result<Channel, Error> {
@@ -18,4 +22,11 @@ pub async fn connect_as(path: &Path, user_agent: &str) -> Result<Channel, Error>
         async move { tokio::net::UnixStream::connect(path).await.map(TokioIo::new) }
     });
     Endpoint::from_static("http://localhost").user_agent(user_agent)?.connect_with_connector(connect).await
+}
+
+/// Wraps a message in a request with the header that the SPIFFE Workload API requires.
+pub fn workload_request<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
+    request
 }

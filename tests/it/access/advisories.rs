@@ -6,9 +6,11 @@ use std::{fs, time::Duration};
 use bytes::Bytes;
 use carrack_base::tls::client::ServerRoots;
 use carrack_tests::{
+    agent::Agent,
     cluster::Cluster,
     grpc::channel_to,
     http::{Http, HttpResponse, runtime},
+    leaf::{expect_leaf, leaf_path},
     platform::Platform,
     rapid_reset::{self, ENHANCE_YOUR_CALM},
     server::{Server, Start},
@@ -21,8 +23,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tonic::{Code, Status, body::Body, transport::Channel};
 use tower::ServiceExt;
-
-use crate::agent::serving::{agent, expect_leaf, leaf_path};
 
 /// The protobuf definitions of all services that the gRPC port can serve.
 const PROTO_FILES: [&str; 2] =
@@ -152,7 +152,7 @@ fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() 
     let directories = [(); 2].map(|()| TempDir::new().expect("failed to create a temporary directory"));
     // Both datacenters have a server `a`, an agent `n1` and a service `web`.
     let [primary_agent, secondary_agent] = [(&primary, &directories[0]), (&secondary, &directories[1])]
-        .map(|(cluster, directory)| agent(cluster, "n1", directory));
+        .map(|(cluster, directory)| Agent::join(cluster, "n1", directory.path()));
     let [own, other] =
         [&primary_agent, &secondary_agent].map(|agent| expect_leaf(&agent.client().with_token(&primary.token), "web"));
     put(&primary, "/v1/connect/intentions/exact?source=web&destination=db", &json!({ "Action": "allow" }));

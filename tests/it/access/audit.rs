@@ -11,42 +11,15 @@ use std::{
 
 use carrack_tests::{
     agent::Agent,
+    audit::{list, one},
     cluster::Cluster,
-    http::{Http, HttpResponse},
+    http::{put, request_id},
     platform::Platform,
     server::{Server, Start},
     wait,
     wan::Wan,
 };
-use serde_json::{Value, json};
-
-fn parse(lines: &str) -> Vec<Value> {
-    lines.lines().map(|line| serde_json::from_str(line).expect("an audit log line is not valid JSON")).collect()
-}
-
-pub(crate) fn list(cluster: &Cluster, flags: &[&str]) -> Vec<Value> {
-    parse(&cluster.carrack(&[&["audit", "list", "--format", "json"], flags].concat()).expect_output())
-}
-
-/// Waits until an audit log search returns exactly one record.
-#[track_caller]
-pub(crate) fn one(cluster: &Cluster, flags: &[&str]) -> Value {
-    wait::until(&flags.join(" "), || {
-        let mut records = list(cluster, flags);
-        wait::holds(records.len() == 1, || format!("{records:#?}")).map(|()| records.remove(0))
-    })
-}
-
-#[track_caller]
-pub(crate) fn put(client: &Http, path: &str, body: &Value) -> HttpResponse {
-    let response = client.send("PUT", path, Some(body)).expect("the HTTP request failed");
-    assert_eq!(response.status, 200, "{path}: {}", response.body);
-    response
-}
-
-pub(crate) fn request_id(response: &HttpResponse) -> &str {
-    response.header("x-carrack-request-id").expect("the response has no request ID")
-}
+use serde_json::json;
 
 fn first_file(server: &Server) -> PathBuf {
     server.data_directory().join("audit/changes-0000000001.jsonl")

@@ -2,20 +2,17 @@
 
 use std::{fs, io::Write};
 
-use carrack_tests::{cluster::Cluster, command::Carrack, http::Http, server::Start, wait};
+use carrack_tests::{
+    audit::{list, one},
+    cluster::Cluster,
+    command::Carrack,
+    http::{Http, put, request_id},
+    server::Start,
+    tokens::team_administrator,
+    wait,
+};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
-
-use crate::access::audit::{list, one, put, request_id};
-
-/// Creates the namespace `team`, and returns a client of its administrator.
-pub(crate) fn team_administrator(operator: &Http) -> Http {
-    put(operator, "/v1/namespace", &json!({ "Name": "team" }));
-    let rules = r#"acl = "write" service_prefix "" { policy = "write" intentions = "write" }"#;
-    put(operator, "/v1/acl/policy?ns=team", &json!({ "Name": "admin", "Rules": rules }));
-    let token = put(operator, "/v1/acl/token?ns=team", &json!({ "Policies": [{ "Name": "admin" }] })).json();
-    operator.with_token(token["SecretID"].as_str().expect("the token has no SecretID"))
-}
 
 #[test]
 fn delegated_writes_displace_no_operator_record_and_status_reports_the_overflow() {

@@ -5,6 +5,7 @@ use std::{fs, path::Path};
 
 use carrack_tests::{
     agent::Agent,
+    audit,
     cluster::Cluster,
     http::HttpResponse,
     kubernetes::{Fault, Kubernetes},
@@ -329,8 +330,7 @@ fn check_reviewer_token_is_hidden(cluster: &Cluster, reviewer: &str) {
         (&json!("<hidden>"), &json!(reviewer))
     );
 
-    let reads =
-        |actor: &str| crate::access::audit::list(cluster, &["--action", "auth-method.read-secret", "--actor", actor]);
+    let reads = |actor: &str| audit::list(cluster, &["--action", "auth-method.read-secret", "--actor", actor]);
     let own = client.read("/v1/acl/token/self").expect("failed to read the client's own token");
     assert_eq!(
         [&own, &created]

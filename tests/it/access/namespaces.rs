@@ -1,10 +1,8 @@
 //! Follows `docs/guides/namespaces.md` with the CLI, servers and an agent: two teams each have a service named `web`.
 
-use carrack_tests::{cluster::Cluster, command::CommandResult, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, command::CommandResult, http::get, leaf::leaf_path, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::agent::serving::{agent, get, leaf_path};
 
 mod commands;
 
@@ -57,7 +55,7 @@ fn namespaces_isolate_same_named_services_and_deletion_denies_their_connections(
     assert!(refused.output_or_reason().unwrap_err().contains("service:write"));
 
     // One agent serves both `web` services, each with its own identity.
-    let host = agent(&cluster, "n1", &directory);
+    let host = Agent::join(&cluster, "n1", directory.path());
     let uri = |secret: &str| {
         let response = get(&host.client().with_token(secret), &leaf_path("web"));
         assert_eq!(response.status, 200, "{}", response.body);

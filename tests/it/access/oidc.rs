@@ -9,13 +9,11 @@ mod requests;
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Http, HttpResponse},
+    http::{Http, HttpResponse, put},
     oidc::{Behavior, CLI_REDIRECT_URI, MockProvider, patched, query_parameters},
     wait,
 };
 use serde_json::{Value, json};
-
-use crate::access::audit::put;
 
 const AUTH_URL: &str = "/v1/acl/oidc/auth-url";
 const CALLBACK: &str = "/v1/acl/oidc/callback";

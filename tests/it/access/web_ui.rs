@@ -9,14 +9,14 @@ mod services;
 use std::process::Command;
 
 use carrack_tests::{
+    agent::Agent,
     cluster::Cluster,
-    http::{Http, HttpResponse},
+    http::{Http, HttpResponse, put},
     server::Server,
+    tokens::team_administrator,
     wait,
 };
 use serde_json::{Value, json};
-
-use crate::{access::audit::put, access::audit_integrity::team_administrator, agent::serving::agent};
 
 const VIEWS: [&str; 8] = ["", "trust", "rotation", "certificates", "agents", "intentions", "access", "audit"];
 
@@ -250,7 +250,7 @@ fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() 
     let crafted = get(&client, "/ui/certificates?dc=%60carrack+injected%60").body;
     assert!(!copied(&crafted).concat().contains("injected"), "{crafted}");
 
-    let _agent = agent(&cluster, "host-1", &directory);
+    let _agent = Agent::join(&cluster, "host-1", directory.path());
     assert!(get(&client, "/ui/agents").body.contains("id=\"agent-host-1\""));
 
     let mut curl = Command::new("curl");

@@ -2,10 +2,16 @@
 
 use std::time::Duration;
 
-use carrack_tests::{agent::Agent, cluster::Cluster, server::Start, wait, wan::Wan};
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    http::get,
+    leaf::{expect_leaf, leaf_path},
+    server::Start,
+    wait,
+    wan::Wan,
+};
 use tempfile::TempDir;
-
-use crate::agent::serving::{agent, expect_leaf, get, leaf_path};
 
 /// The value of one series of the agent's metrics; zero if it is absent.
 fn metric(agent: &Agent, series: &str) -> u64 {
@@ -30,7 +36,7 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
     primary.kill_all();
     cluster.add("b");
     cluster.add("c");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let cached = wait::until("a certificate", || client.read(&leaf_path("cached")));
 
@@ -75,7 +81,7 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
 fn a_removed_agent_reports_its_removal_in_readyz() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
 
     cluster.carrack(&["agent", "remove", "n1"]).output_or_reason().expect("`agent remove` failed");
 

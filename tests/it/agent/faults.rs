@@ -6,6 +6,7 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     http::{Http, HttpResponse},
+    leaf::leaf_path,
     rapid_reset::{self, ENHANCE_YOUR_CALM},
     raw::{self, Raw},
     server::Start,
@@ -13,8 +14,6 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::agent::serving::{agent, leaf_path};
 
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 /// Three times the connection limit for one remote client.
@@ -37,7 +36,7 @@ fn serial(client: &Http, service: &str) -> Value {
 fn a_flooded_agent_keeps_serving() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let before = serial(&client, "web");
 
@@ -154,7 +153,7 @@ fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
 fn an_agent_reports_an_unresponsive_server_and_serves_from_its_cache() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let leaf = get(&client, &leaf_path("web")).json();
     let before = leaf["SerialNumber"].clone();

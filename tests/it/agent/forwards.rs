@@ -1,12 +1,10 @@
 //! Consul's tools send every request to the local agent. The agent forwards the requests that it cannot handle to a
 //! server, with the caller's token.
 
-use carrack_tests::{cluster::Cluster, command::Carrack, http::Http, raw, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, command::Carrack, http::Http, raw, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::Instant;
-
-use crate::agent::serving::agent;
 
 #[track_caller]
 fn send(client: &Http, method: &str, path: &str, body: Option<&Value>, status: u16) -> Value {
@@ -19,7 +17,7 @@ fn send(client: &Http, method: &str, path: &str, body: Option<&Value>, status: u
 fn an_agent_forwards_requests_that_it_cannot_handle() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
 
     let rules = format!("service \"web\" {{ policy = \"write\" }}\n{}", "# a long comment\n".repeat(3000));
@@ -66,7 +64,7 @@ fn an_agent_forwards_requests_that_it_cannot_handle() {
 fn a_forwarded_blocking_query_may_wait_longer_than_the_request_timeout() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     wait::until("the agent to reach its server", || client.read("/v1/acl/policies"));
     let read = client.send("GET", "/v1/acl/policies", None).expect("the HTTP request failed");
@@ -85,7 +83,7 @@ fn a_forwarded_blocking_query_may_wait_longer_than_the_request_timeout() {
 fn an_agent_stops_serving_the_cached_leaf_of_a_deleted_namespace() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     wait::until("the namespace to be created", || {
         let response = client.send("PUT", "/v1/namespace", Some(&json!({ "Name": "team-a" })))?;

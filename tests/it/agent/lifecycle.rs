@@ -6,13 +6,11 @@ use std::{
     net::TcpStream,
 };
 
-use carrack_tests::{agent::Agent, cluster::Cluster, ports::free_address, proxy::Proxy, wait};
-use tempfile::TempDir;
-
-use crate::{
-    agent::serving::{ROOTS, agent, expect_leaf, get},
-    recovery::old_copies::copy_directory,
+use carrack_tests::{
+    agent::Agent, cluster::Cluster, directory::copy_directory, http::get, leaf::expect_leaf, ports::free_address,
+    proxy::Proxy, roots::ROOTS, wait,
 };
+use tempfile::TempDir;
 
 #[test]
 fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
@@ -43,7 +41,7 @@ fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
 fn a_blocking_query_gets_a_response_when_the_agent_stops() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let mut agent = agent(&cluster, "n1", &directory);
+    let mut agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     expect_leaf(&client, "web");
 
@@ -69,7 +67,7 @@ fn a_blocking_query_gets_a_response_when_the_agent_stops() {
 fn an_agent_reports_that_another_host_joined_with_its_name() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let first = agent(&cluster, "ubuntu", &directory);
+    let first = Agent::join(&cluster, "ubuntu", directory.path());
 
     let output = cluster.carrack(&["token", "agent", "--node", "ubuntu"]).expect_output();
     assert!(output.contains("Warning: an agent named `ubuntu` already joined at"), "{output}");
@@ -93,7 +91,7 @@ fn an_agent_reports_that_another_host_joined_with_its_name() {
 fn the_leaves_of_a_host_and_of_its_clone_both_count() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let mut first = agent(&cluster, "web-1", &directory);
+    let mut first = Agent::join(&cluster, "web-1", directory.path());
     first.kill();
     let mut clone = Agent::new("clone", directory.path());
     copy_directory(&first.data_directory(), &clone.data_directory());

@@ -2,11 +2,16 @@
 
 use std::thread;
 
-use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, wait};
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    http::{Http, get},
+    leaf::{expect_leaf, leaf_path},
+    roots::ROOTS,
+    wait,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::agent::serving::{ROOTS, agent, expect_leaf, get, leaf_path};
 
 const METRICS: &str = "/v1/agent/metrics";
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
@@ -21,7 +26,7 @@ impl Fixture {
     fn start() -> Self {
         let cluster = Cluster::form(1);
         let directory = TempDir::new().expect("failed to create a temporary directory");
-        let agent = agent(&cluster, "n1", &directory);
+        let agent = Agent::join(&cluster, "n1", directory.path());
         Self { cluster, agent, _directory: directory }
     }
 

@@ -10,37 +10,15 @@ use carrack_authority::x509::{
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::{Http, HttpResponse},
+    http::{Http, get},
     issuance::IssuanceLog,
+    leaf::{expect_leaf, leaf_path},
+    roots::ROOTS,
     server::Start,
     wait,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-pub(crate) const ROOTS: &str = "/v1/agent/connect/ca/roots";
-
-pub(crate) fn leaf_path(service: &str) -> String {
-    format!("/v1/agent/connect/ca/leaf/{service}")
-}
-
-pub(crate) fn get(client: &Http, path: &str) -> HttpResponse {
-    client.send("GET", path, None).unwrap_or_else(|error| panic!("{path}: {error}"))
-}
-
-pub(crate) fn expect_leaf(client: &Http, service: &str) -> Value {
-    let response = get(client, &leaf_path(service));
-    assert_eq!(response.status, 200, "{}", response.body);
-    response.json()
-}
-
-/// Starts an agent and waits until it is ready.
-pub(crate) fn agent(cluster: &Cluster, node: &str, directory: &TempDir) -> Agent {
-    let mut agent = Agent::new(node, directory.path());
-    agent.start(Some(&cluster.agent_token(node)));
-    agent.wait_until_ready();
-    agent
-}
 
 /// Verifies the leaf against the agent's roots, as a workload would, and checks its SPIFFE ID.
 fn expect_verified(client: &Http, leaf: &Value) {
@@ -62,7 +40,7 @@ fn expect_verified(client: &Http, leaf: &Value) {
 fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
     let mut cluster = Cluster::form(3);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let mut agent = agent(&cluster, "n1", &directory);
+    let mut agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
 
     let first = expect_leaf(&client, "web");
@@ -135,7 +113,7 @@ fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
 fn an_agent_refuses_deleted_and_unknown_tokens() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let server = cluster.any().client().with_token(&cluster.token);
     let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
     let created = server.send("PUT", "/v1/acl/token", Some(&body)).expect("the HTTP request failed").json();
@@ -234,7 +212,7 @@ fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
 fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let server = cluster.any().client().with_token(&cluster.token);
     let set_intention = |action: &str| {
@@ -290,8 +268,8 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
 fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let _running_agent = agent(&cluster, "n1", &directory);
-    let mut paused_agent = agent(&cluster, "n2", &directory);
+    let _running_agent = Agent::join(&cluster, "n1", directory.path());
+    let mut paused_agent = Agent::join(&cluster, "n2", directory.path());
     let token = cluster.token.clone();
     let acknowledged = |cluster: &Cluster| {
         let bundle = cluster.any().status(&token)?["Bundle"].clone();
@@ -331,7 +309,7 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
 fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let server = cluster.any();
     server.command(&cluster.token, &["intention", "create", "--allow", "web", "db"]).run().expect_output();
@@ -400,7 +378,7 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
 fn leaves_of_a_removed_server_are_renewed_by_the_others() {
     let mut cluster = Cluster::form(3);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let services: Vec<String> = (0..8).map(|number| format!("service-{number}")).collect();
     let serials: Vec<Value> =

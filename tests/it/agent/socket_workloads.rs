@@ -4,14 +4,13 @@ use std::fs;
 
 use carrack_tests::{
     agent::Agent,
+    command::expect_failure,
     kubernetes::Kubernetes,
     server::{Server, Start},
     wait,
 };
 use flate2::read::GzDecoder;
 use serde_json::json;
-
-use crate::recovery::backups::expect_failure;
 
 #[test]
 fn rules_for_units_and_node_agent_accounts_wait_for_feature_level_4() {

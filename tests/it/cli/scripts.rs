@@ -3,12 +3,17 @@
 use std::{fs, thread};
 
 use carrack_tests::{
-    agent::Agent, cluster::Cluster, command::Carrack, load::csr, openssl::expect_openssl, renewal::Renewal, wait,
+    agent::Agent,
+    cluster::Cluster,
+    command::Carrack,
+    load::csr,
+    openssl::expect_openssl,
+    renewal::Renewal,
+    rotation::{rotate, wait_until_over},
+    wait,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::rotation::roots::{rotate, wait_until_over};
 
 fn json_error(errors: &str) -> Value {
     serde_json::from_str(errors).unwrap_or_else(|error| panic!("standard error is not valid JSON ({error}): {errors}"))

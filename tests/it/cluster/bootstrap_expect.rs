@@ -6,13 +6,12 @@ use std::fs;
 
 use carrack_tests::{
     cluster::Cluster,
+    command::expect_failure,
     server::{Server, Start},
     wait,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::recovery::backups::expect_failure;
 
 const TOKEN: &str = "3f1b6c0e-8d52-4a77-9c41-5e2f0a9b7d13";
 

@@ -10,7 +10,7 @@ use carrack_tests::{
     agent::Agent,
     binary,
     cluster::Cluster,
-    command::Carrack,
+    command::{Carrack, expect_failure},
     http::Http,
     ports::free_address,
     script,
@@ -19,8 +19,6 @@ use carrack_tests::{
 };
 use serde_json::json;
 use tempfile::TempDir;
-
-use crate::recovery::backups::expect_failure;
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).expect("failed to stat the file").permissions().mode() & 0o7777

@@ -6,13 +6,12 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     command::Carrack,
+    directory::copy_directory,
     ports::free_address,
     server::{Server, Start},
     wait,
 };
 use tempfile::TempDir;
-
-use crate::recovery::old_copies::copy_directory;
 
 /// Counts the entries of a data directory and of its key store.
 fn entry_count(directory: &Path) -> usize {

@@ -3,8 +3,9 @@
 use std::fs;
 
 use carrack_tests::{
+    backup::Operator,
     cluster::Cluster,
-    command::Carrack,
+    command::{Carrack, expect_failure},
     key_encryption::{
         assert_no_key, expect_refused_start, migrate_under_load, plaintext_keys, set_wrapping_keys, wait_for_problem,
         write_wrapping_key,
@@ -15,8 +16,6 @@ use carrack_tests::{
 };
 use flate2::read::GzDecoder;
 use tempfile::TempDir;
-
-use crate::recovery::backups::{Operator, expect_failure};
 
 #[test]
 fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless() {

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_tests::{cluster::Cluster, server::Start, wait, wan::Wan};
-
-use crate::agent::serving::leaf_path;
+use carrack_tests::{cluster::Cluster, leaf::leaf_path, server::Start, wait, wan::Wan};
 
 /// Waits until every running server has issued a new certificate, and has served a linearizable read.
 fn expect_working(cluster: &Cluster, service: &str) {

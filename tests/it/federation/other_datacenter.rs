@@ -3,11 +3,9 @@
 
 use std::time::Duration;
 
-use carrack_tests::{cluster::Cluster, http::Http, wait, wan::Wan};
+use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, wait, wan::Wan};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::agent::serving::agent;
 
 #[track_caller]
 fn send(client: &Http, method: &str, path: &str, body: &Value, status: u16) -> Value {
@@ -42,7 +40,7 @@ fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary()
     assert_eq!(send(&dc1, "GET", "/v1/carrack/ca/rotation?dc=dc2", &Value::Null, 200), plan);
 
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&primary, "n1", &directory);
+    let agent = Agent::join(&primary, "n1", directory.path());
     let roots = send(&agent.client(), "GET", "/v1/connect/ca/roots?dc=dc2", &Value::Null, 200);
     assert_eq!(roots, send(&dc2, "GET", "/v1/connect/ca/roots", &Value::Null, 200));
     send(&agent.client(), "GET", "/v1/connect/ca/roots?dc=dc9", &Value::Null, 500);

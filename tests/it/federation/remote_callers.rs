@@ -6,6 +6,7 @@ use std::time::Duration;
 use carrack_authority::{access::acl::token::secret_digest, id::FeatureLevel, levels::readers::Reader};
 use carrack_server::federation::forwarding::{AttestedCaller, ForwardedRequest};
 use carrack_tests::{
+    audit,
     cluster::Cluster,
     in_process::{Datacenter, until},
     wait,
@@ -122,7 +123,7 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
 
     let created = dc1.send("PUT", "/v1/acl/policy?dc=dc2", Some(&json!({ "Name": "global" }))).unwrap();
     let request = created.header("x-carrack-request-id").unwrap();
-    let record = crate::access::audit::one(&primary, &["--request-id", request]);
+    let record = audit::one(&primary, &["--request-id", request]);
     assert_eq!((&record["Action"], record.get("Via")), (&json!("policy.create"), None));
     wait::until("the policy in dc2", || dc2.read("/v1/acl/policy/name/global"));
 

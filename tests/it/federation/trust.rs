@@ -1,6 +1,6 @@
 //! JWT-SVIDs, federation with other trust domains, and intentions suggested from observed connections.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, time::Duration};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_proto::workload::{
@@ -12,12 +12,12 @@ use carrack_tests::{
     http::runtime,
     ports::free_address,
     server::{Server, Start},
-    socket, wait,
+    socket::{self, workload_request},
+    wait,
     wan::Wan,
 };
-use rustix::process::getuid;
 use serde_json::{Value, json};
-use tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, transport::Channel};
 
 fn jwt_part(token: &str, position: usize) -> Value {
     let part = token.split('.').nth(position).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
@@ -91,36 +91,13 @@ fn jwt_keys_are_published_in_every_datacenter_and_survive_a_restart() {
     assert_ne!(next, json!(keys[1]));
 }
 
-/// Starts an agent with a Unix socket, and grants the current Unix user the identities in `services`.
-pub(crate) fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> Agent {
-    let manage = |arguments: &[&str]| cluster.carrack(arguments);
-    let token = manage(&["token", "agent", "--node", "n1", "--format", "json"]).expect_json();
-    let mut agent = Agent::new("n1", directory);
-    agent.flags = vec!["--listen-socket".into(), directory.join("agent.sock").display().to_string()];
-    agent.start(token["Token"].as_str());
-    agent.wait_until_ready();
-
-    let selector = format!("unix.uid == {}", getuid().as_raw());
-    for service in services {
-        let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
-        manage(&[&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat()).expect_output();
-    }
-    agent
-}
-
-pub(crate) fn workload_request<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
-    request
-}
-
 type Client = SpiffeWorkloadApiClient<Channel>;
 
 #[test]
 fn a_program_gets_jwt_svids_at_the_socket_and_verifies_those_of_others() {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, directory.path(), &["web", "api"]);
+    let agent = Agent::join_with_socket(&cluster, directory.path(), &["web", "api"]);
     let runtime = runtime();
     let channel = runtime
         .block_on(socket::connect(&directory.path().join("agent.sock")))
@@ -184,7 +161,7 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
         wait::holds(bundles[0]["Trouble"].to_string().contains("was expected"), || bundles.to_string())
     });
 
-    let agent = agent(&local, directory.path(), &["web"]);
+    let agent = Agent::join_with_socket(&local, directory.path(), &["web"]);
     let runtime = runtime();
     let channel = runtime
         .block_on(socket::connect(&directory.path().join("agent.sock")))
@@ -210,7 +187,7 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
 fn intentions_are_suggested_from_observed_connections() {
     let cluster = Cluster::builder(1).flags(&["--default-intention-policy", "allow"]).form();
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, directory.path(), &[]);
+    let agent = Agent::join_with_socket(&cluster, directory.path(), &[]);
     let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots without a token");
     let trust_domain = roots["TrustDomain"].as_str().expect("the response has no trust domain").to_owned();
 

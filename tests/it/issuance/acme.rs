@@ -11,6 +11,7 @@ use carrack_authority::{
 };
 use carrack_tests::{
     acme::{AcmeClient, BASE, create_credential, encode, public_jwk, sign},
+    backup::{Operator, recover},
     cluster::Cluster,
     csr::{CsrKey, San},
     http::HttpResponse,
@@ -18,8 +19,6 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-
-use crate::recovery::backups::{Operator, recover::recover};
 
 const NAME: &str = "web.internal";
 

@@ -11,12 +11,11 @@ use carrack_tests::{
     leaf::LeafFiles,
     openssl::expect_openssl,
     ports::free_address,
+    status::wait_for_trust_problems,
     wait,
 };
 use serde_json::json;
 use tempfile::TempDir;
-
-use crate::revocation::withdrawal::wait_for_problems;
 
 const CA: &str = "basicConstraints=critical,CA:TRUE\nkeyUsage=critical,digitalSignature,keyCertSign,cRLSign\nsubjectKeyIdentifier=hash\n";
 /// AD CS adds a template name (BMPString `SubCA`), a CA version, and LDAP URLs.
@@ -245,7 +244,7 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
         let status = cluster.servers[1].status(&cluster.token)?;
         wait::holds(status["Leader"].is_null(), || status.to_string())
     });
-    wait_for_problems(&cluster, &["company_root_replaced"]);
+    wait_for_trust_problems(&cluster, &["company_root_replaced"]);
 
     let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
     cluster
@@ -256,7 +255,7 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
             roots["ActiveRootID"].as_str().expect("the response has no ActiveRootID"),
         ])
         .expect_output();
-    wait_for_problems(&cluster, &[]);
+    wait_for_trust_problems(&cluster, &[]);
 }
 
 #[test]

@@ -10,14 +10,21 @@ use carrack_proto::workload::{
     JwtBundlesRequest, JwtsvidRequest, ValidateJwtsvidRequest, X509BundlesRequest, X509svidRequest,
     spiffe_workload_api_client::SpiffeWorkloadApiClient,
 };
-use carrack_tests::{binary, cluster::Cluster, http::runtime, ports::free_address, socket, wait};
+use carrack_tests::{
+    agent::Agent,
+    binary,
+    cluster::Cluster,
+    http::runtime,
+    ports::free_address,
+    socket::{self, workload_request},
+    wait,
+};
 use reqwest::tls::Version;
 use rustls::version::{TLS12, TLS13};
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use self::partner::Partner;
-use crate::federation::trust::{agent, workload_request};
 
 const DOMAIN: &str = "partner.test";
 const SERVER: &str = "spiffe://partner.test/spire/server";
@@ -65,7 +72,7 @@ fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
     wait_for_keys(&cluster, 1, 1);
 
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-    let _agent = agent(&cluster, directory.path(), &["web"]);
+    let _agent = Agent::join_with_socket(&cluster, directory.path(), &["web"]);
     let channel = runtime()
         .block_on(socket::connect(&directory.path().join("agent.sock")))
         .expect("failed to connect to the agent's socket");
@@ -151,7 +158,7 @@ fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
 fn the_workload_api_returns_every_identity_and_has_no_wit_profile() {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-    let _agent = agent(&cluster, directory.path(), &["web", "api"]);
+    let _agent = Agent::join_with_socket(&cluster, directory.path(), &["web", "api"]);
     let channel = runtime()
         .block_on(socket::connect(&directory.path().join("agent.sock")))
         .expect("failed to connect to the agent's socket");

@@ -3,71 +3,18 @@
 
 mod files;
 mod promote;
-pub(crate) mod recover;
+mod recover;
 mod refused_promotions;
 mod schedule;
 mod switchover;
 mod withdrawals;
 
-use std::{fs, path::Path};
-
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
-use carrack_tests::{
-    cluster::Cluster,
-    command::{Carrack, CommandResult},
-    http::Http,
-    server::Start,
-    wait,
-};
+use carrack_tests::{backup::Operator, cluster::Cluster, command::expect_failure, http::Http, server::Start, wait};
 use serde_json::{Value, json};
-use tempfile::TempDir;
-
-/// An operator's machine, with a recovery key and a place for backups.
-pub(crate) struct Operator {
-    directory: TempDir,
-    pub(crate) recipient: String,
-}
-
-impl Operator {
-    pub(crate) fn new() -> Self {
-        let directory = TempDir::new().expect("failed to create a temporary directory");
-        let key = AgeSealer.generate().expect("failed to generate a key");
-        let text = format!("\u{feff}# public key: {}\r\n{}\r\n\r\n", key.recipient(), key.expose_text());
-        fs::write(directory.path().join("recovery.key"), text).expect("failed to write the recovery key");
-        Self { directory, recipient: key.recipient().to_string() }
-    }
-
-    pub(crate) fn directory(&self) -> &Path {
-        self.directory.path()
-    }
-
-    pub(crate) fn path(&self, name: &str) -> String {
-        self.directory().join(name).display().to_string()
-    }
-
-    pub(crate) fn form(&self, size: usize) -> Cluster {
-        Cluster::builder(size).flags(&["--recovery-recipient", &self.recipient]).form()
-    }
-
-    #[track_caller]
-    pub(crate) fn save(&self, cluster: &Cluster, name: &str) -> String {
-        cluster.carrack(&["snapshot", "save", &self.path(name)]).expect_output();
-        self.path(name)
-    }
-
-    fn inspect(&self, backup: &str) -> CommandResult {
-        let key = self.path("recovery.key");
-        Carrack::new(["snapshot", "inspect", backup, "--recovery-key", &key, "--format", "json"]).run()
-    }
-}
 
 #[track_caller]
-pub(crate) fn expect_failure(result: &CommandResult, phrase: &str) {
-    assert!(result.code == Some(1) && result.errors.contains(phrase), "expected `{phrase}`: {result:?}");
-}
-
-#[track_caller]
-pub(crate) fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
+fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
     let response = cluster
         .any()
         .client()

@@ -6,6 +6,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 use carrack_proto::stored::{self, Kind, v1::StoredIncarnations};
 use carrack_tests::{
     cluster::Cluster,
+    directory::copy_directory,
     load::csr,
     server::{Server, Start},
     wait,
@@ -260,22 +261,6 @@ fn rotate_both(primary: &Cluster, secondary: &Cluster, activation: u64) {
             let ca = client.send("GET", "/v1/carrack/ca", None)?;
             wait::holds(ca.status == 200 && ca.json()["Activation"] == activation, || ca.body.clone())
         });
-    }
-}
-
-pub(crate) fn copy_directory(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("failed to create the directory");
-    let mode = fs::metadata(from).expect("failed to read the directory's metadata").permissions();
-    fs::set_permissions(to, mode).expect("failed to set the directory's mode");
-
-    for entry in fs::read_dir(from).expect("failed to read the directory") {
-        let entry = entry.expect("failed to read the directory");
-        let to = to.join(entry.file_name());
-        if entry.file_type().expect("failed to read the file type").is_dir() {
-            copy_directory(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), to).expect("failed to copy the file");
-        }
     }
 }
 

@@ -4,6 +4,7 @@
 use std::fs;
 
 use carrack_tests::{
+    audit,
     cluster::Cluster,
     ports::free_address,
     server::{Server, Start},
@@ -63,7 +64,7 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
     });
 
     cluster.servers.retain(|server| server.name == "c");
-    crate::access::audit::one(&cluster, &["--action", "cluster.recover"]);
+    audit::one(&cluster, &["--action", "cluster.recover"]);
     cluster.add("d");
     cluster.wait_until_voting("d");
 

@@ -2,14 +2,18 @@
 //! held.
 
 use carrack_authority::key::Der;
-use carrack_tests::{cluster::Cluster, http::Http, wait, wan::Wan};
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    http::Http,
+    leaf::expect_leaf,
+    roots::{self, BUNDLE, ROOTS, leads_to, wait_for_leaf_under},
+    rotation::{ca_status, rotate, wait_until_over},
+    wait,
+    wan::Wan,
+};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::{
-    agent::serving::{ROOTS, agent, expect_leaf},
-    rotation::roots::{BUNDLE, carrack, leads_to, roots, rotate, status, wait_for_leaf_under, wait_until_over},
-};
 
 const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
 
@@ -18,7 +22,7 @@ const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
 #[track_caller]
 fn wait_for_compromise_rotation(cluster: &Cluster) -> u64 {
     wait::until("the rotation after the compromise to finish", || {
-        let status = status(cluster.any(), &cluster.token)?;
+        let status = ca_status(cluster.any(), &cluster.token)?;
         let last = &status["LastRotation"];
         let is_finished = last["Cause"] == "a server is compromised" && last["Phase"] == "finished";
         last["ID"].as_u64().filter(|_| is_finished).ok_or_else(|| status.to_string())
@@ -28,7 +32,7 @@ fn wait_for_compromise_rotation(cluster: &Cluster) -> u64 {
 /// Waits until the trust bundle contains a single root, which is not in `gone`. Returns that root.
 #[track_caller]
 fn wait_for_bundle_without(client: &Http, gone: &[&Der]) -> Der {
-    wait::until("the old roots to leave the trust bundle", || match &roots(client, ROOTS)[..] {
+    wait::until("the old roots to leave the trust bundle", || match &roots::certificates(client, ROOTS)[..] {
         [(true, root)] if !gone.contains(&root) => Ok(root.clone()),
         bundle => Err(format!("{} roots", bundle.len())),
     })
@@ -46,10 +50,10 @@ fn remove_second(cluster: &Cluster) {
 fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     let cluster = Cluster::form(3);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let before: Vec<Value> = (0..6).map(|number| expect_leaf(&client, &format!("service-{number}"))).collect();
-    let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("expected one active root") };
+    let [(true, former)] = &roots::certificates(&client, ROOTS)[..] else { panic!("expected one active root") };
 
     let unknown = cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "nobody"]).run();
     assert_eq!(unknown.code, Some(2), "{}", unknown.errors);
@@ -65,12 +69,13 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
             .map(|()| result.expect_json())
     });
 
-    let members = carrack(&cluster, &["members", "list", "--format", "json"]);
+    let members = cluster.carrack(&["members", "list", "--format", "json"]).expect_json();
     assert!(members.as_array().is_some_and(|all| all.iter().all(|member| member["NodeName"] != "b")), "{members}");
-    let issuers = carrack(&cluster, &["ca", "revoked", "--format", "json"]);
+    let issuers = cluster.carrack(&["ca", "revoked", "--format", "json"]).expect_json();
     // The revocation record is deleted together with its root. On a slow machine that may already have happened.
-    let is_root_removed =
-        roots(&cluster.any().client().with_token(&cluster.token), BUNDLE).iter().all(|(_, root)| root != former);
+    let is_root_removed = roots::certificates(&cluster.any().client().with_token(&cluster.token), BUNDLE)
+        .iter()
+        .all(|(_, root)| root != former);
     assert!(issuers[0]["Reason"] == "stolen" || is_root_removed, "{issuers}");
 
     let id = wait_for_compromise_rotation(&cluster);
@@ -85,7 +90,7 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
         assert!(!leads_to(before, new));
     }
 
-    let again = carrack(&cluster, &["ca", "revoke", "--server", "dc1/2", "--format", "json"]);
+    let again = cluster.carrack(&["ca", "revoke", "--server", "dc1/2", "--format", "json"]).expect_json();
     assert_eq!((&again["Rotation"], &again["IsMember"]), (&Value::Null, &false.into()), "{again}");
 }
 
@@ -96,7 +101,7 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
     let mut primary = Cluster::builder(1).wan(&wan).form();
     let _secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let client = primary.any().client().with_token(&primary.token);
-    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
+    let [(true, former)] = &roots::certificates(&client, BUNDLE)[..] else { panic!("expected one active root") };
     primary.carrack(&["ca", "halt"]).expect_output();
     primary.start_joining("b");
     primary.wait_until_voting("b");
@@ -105,7 +110,7 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
 
     // The unreachable secondary blocks the root rotation, so both `ca revoke` commands find it still running.
     wan.cut();
-    let revoke = || carrack(&primary, &["ca", "revoke", "--server", "b", "--format", "json"]);
+    let revoke = || primary.carrack(&["ca", "revoke", "--server", "b", "--format", "json"]).expect_json();
     let first = revoke();
     let again = revoke();
     assert_eq!(first["Issuers"], serde_json::json!([]), "{first}");
@@ -126,16 +131,20 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
 fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
     let cluster = Cluster::form(2);
     let client = cluster.any().client().with_token(&cluster.token);
-    let [(true, first)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
+    let [(true, first)] = &roots::certificates(&client, BUNDLE)[..] else { panic!("expected one active root") };
     expect_leaf(&client, "web");
     let id = rotate(&cluster, &[]);
     assert_eq!(wait_until_over(&cluster, id), "finished");
-    let (_, second) = roots(&client, BUNDLE)
+    let (_, second) = roots::certificates(&client, BUNDLE)
         .into_iter()
         .find(|(is_active, _)| *is_active)
         .expect("the trust bundle has no active root");
     wait_for_leaf_under(&client, "web", &second);
-    assert_eq!(roots(&client, BUNDLE).len(), 2, "expected the retired root to stay while its leaf is unexpired");
+    assert_eq!(
+        roots::certificates(&client, BUNDLE).len(),
+        2,
+        "expected the retired root to stay while its leaf is unexpired"
+    );
 
     remove_second(&cluster);
     // The leader and these commands race to replace the server CA root. Only one replaces it, and no command may fail.
@@ -157,10 +166,10 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(2).secondary("dc2", &primary).form();
     let client = secondary.any().client().with_token(&secondary.token);
-    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
-    let server_ca = || status(secondary.any(), &secondary.token).map(|status| status["ServerRoots"].to_string());
+    let [(true, former)] = &roots::certificates(&client, BUNDLE)[..] else { panic!("expected one active root") };
+    let server_ca = || ca_status(secondary.any(), &secondary.token).map(|status| status["ServerRoots"].to_string());
     let former_server_ca =
-        status(secondary.any(), &secondary.token).expect("failed to read the server's status")["ServerRoots"][0]["ID"]
+        ca_status(secondary.any(), &secondary.token).expect("failed to read the server's status")["ServerRoots"][0]["ID"]
             .to_string();
 
     // A server name is looked up only in the given datacenter, and only the secondary has a server `b`.
@@ -177,7 +186,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
         let roots = server_ca()?;
         wait::holds(!roots.contains(&former_server_ca), || roots.clone())
     });
-    let members = carrack(&secondary, &["members", "list", "--format", "json"]);
+    let members = secondary.carrack(&["members", "list", "--format", "json"]).expect_json();
     assert_eq!(members.as_array().map(Vec::len), Some(1), "{members}");
 
     wait_for_compromise_rotation(&primary);

@@ -4,11 +4,13 @@ mod verifiers;
 
 use std::fs;
 
-use carrack_tests::{cluster::Cluster, leaf::LeafFiles, openssl::openssl, wait};
-
-use crate::{
-    revocation::withdrawal::{problems, wait_for_problems},
-    rotation::roots::{carrack, rotate, wait_until_over},
+use carrack_tests::{
+    cluster::Cluster,
+    leaf::LeafFiles,
+    openssl::openssl,
+    rotation::{rotate, wait_until_over},
+    status::{trust_problems, wait_for_trust_problems},
+    wait,
 };
 
 #[test]
@@ -38,14 +40,14 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
         if !is_rolled_back {
             rotate();
             assert_eq!(revoke(&second.to_uppercase()).errors, "");
-            assert!(!is_accepted(&stolen) && problems(&cluster).is_empty());
+            assert!(!is_accepted(&stolen) && trust_problems(&cluster).is_empty());
             continue;
         }
 
         cluster.carrack(&["ca", "rollback"]).expect_output();
         let wait_for_rotation = |description: &str, field: &str| {
             wait::until(description, || {
-                let status = carrack(&cluster, &["ca", "status", "--format", "json"]);
+                let status = cluster.carrack(&["ca", "status", "--format", "json"]).expect_json();
                 wait::holds(status["Rotation"].is_null() && status["LastRotation"][field] == first, || {
                     status.to_string()
                 })
@@ -60,10 +62,10 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
         // `ca revoke --force` keeps the first root trusted while `good` is in use. `stolen` therefore still verifies,
         // through the cross-signed certificate that leads to the first root.
         assert!(is_accepted(&good) && is_accepted(&stolen));
-        assert_eq!(problems(&cluster), ["root_compromised"]);
+        assert_eq!(trust_problems(&cluster), ["root_compromised"]);
 
         let (_, renewed) = issue("api");
-        wait_for_problems(&cluster, &[]);
+        wait_for_trust_problems(&cluster, &[]);
         assert!(is_accepted(&renewed) && !is_accepted(&stolen));
     }
 }

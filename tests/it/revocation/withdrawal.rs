@@ -2,32 +2,19 @@
 
 use std::time::Duration;
 
-use carrack_tests::{cluster::Cluster, http::Http, platform::Platform, server::Start, wait, wan::Wan};
-use serde_json::{Value, json};
-
-use crate::{
-    agent::serving::{agent, expect_leaf, get, leaf_path},
-    rotation::roots::{carrack, rotate, status, wait_until_over},
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    http::{Http, get},
+    leaf::{expect_leaf, leaf_path},
+    platform::Platform,
+    rotation::{ca_status, rotate, wait_until_over},
+    server::Start,
+    status::{trust_problems, wait_for_trust_problems},
+    wait,
+    wan::Wan,
 };
-
-/// Returns the codes of the problems about trust that the leader reports.
-pub(crate) fn problems(cluster: &Cluster) -> Vec<String> {
-    let status = cluster.leader_server().status(&cluster.token).expect("failed to read the server's status");
-    let codes = status["ProblemDetails"]
-        .as_array()
-        .expect("the value is not a JSON array")
-        .iter()
-        .filter_map(|problem| problem["Code"].as_str());
-    codes.filter(|code| code.ends_with("_trusted") || code.contains("root_")).map(str::to_owned).collect()
-}
-
-#[track_caller]
-pub(crate) fn wait_for_problems(cluster: &Cluster, expected: &[&str]) {
-    wait::until(&format!("the problems {expected:?}"), || {
-        let found = problems(cluster);
-        wait::holds(found == expected, || format!("{found:?}"))
-    });
-}
+use serde_json::{Value, json};
 
 fn federation() -> (Wan, Cluster, Cluster) {
     let wan = Wan::new(Duration::from_millis(5));
@@ -86,13 +73,14 @@ fn a_secondary_revokes_without_the_primary_and_forwards_that_after_a_restart() {
 fn a_tokens_certificates_are_revoked_in_every_datacenter_and_an_unreached_one_is_named() {
     let (wan, primary, secondary) = federation();
     let create_token = || {
-        let token = carrack(&primary, &["acl", "token", "create", "--service-identity", "api", "--format", "json"]);
+        let token =
+            primary.carrack(&["acl", "token", "create", "--service-identity", "api", "--format", "json"]).expect_json();
         let secret = token["SecretID"].as_str().unwrap();
         let leaves = [&primary, &secondary].map(|cluster| expect_leaf(&client(cluster, secret), "api"));
         (token["AccessorID"].as_str().unwrap().to_owned(), leaves)
     };
     let revoke = |origin: &Cluster, accessor: &str| {
-        carrack(origin, &["leaf", "revoke", "--accessor", accessor, "--format", "json"])
+        origin.carrack(&["leaf", "revoke", "--accessor", accessor, "--format", "json"]).expect_json()
     };
 
     let (other, spared) = create_token();
@@ -118,11 +106,11 @@ fn a_removed_datacenter_is_reported_until_it_is_dismissed_and_can_still_be_revok
     let leaf = expect_leaf(&client(&secondary, &secondary.token), "api");
 
     primary.carrack(&["federation", "remove", "dc2"]).expect_output();
-    assert_eq!(problems(&primary), ["removed_datacenter_trusted"]);
-    let removed = status(primary.any(), &primary.token).unwrap()["RemovedDatacenters"][0].take();
+    assert_eq!(trust_problems(&primary), ["removed_datacenter_trusted"]);
+    let removed = ca_status(primary.any(), &primary.token).unwrap()["RemovedDatacenters"][0].take();
 
     primary.carrack(&["ca", "dismiss", "--datacenter", "dc2"]).expect_output();
-    assert!(problems(&primary).is_empty());
+    assert!(trust_problems(&primary).is_empty());
     wait_for_decision(&primary, &leaf, true);
 
     for (name, error) in [("dc1", "is the primary"), ("dc9", "no member or removed datacenter")] {
@@ -132,14 +120,14 @@ fn a_removed_datacenter_is_reported_until_it_is_dismissed_and_can_still_be_revok
 
     // Halt the CA to delay the root rotation. Once that rotation finishes, the issuer's revocation is no longer needed.
     primary.carrack(&["ca", "halt"]).expect_output();
-    let revoked = carrack(&primary, &["ca", "revoke", "--datacenter", "dc2", "--format", "json"]);
+    let revoked = primary.carrack(&["ca", "revoke", "--datacenter", "dc2", "--format", "json"]).expect_json();
     assert_eq!(revoked["Issuers"], removed["IssuerIDs"]);
     wait_for_decision(&primary, &leaf, false);
-    assert_eq!(problems(&primary), ["root_compromised", "revoked_issuer_trusted"]);
+    assert_eq!(trust_problems(&primary), ["root_compromised", "revoked_issuer_trusted"]);
 
     primary.carrack(&["ca", "unhalt"]).expect_output();
-    wait_for_problems(&primary, &[]);
-    assert_eq!(status(primary.any(), &primary.token).unwrap()["RemovedDatacenters"], json!([]));
+    wait_for_trust_problems(&primary, &[]);
+    assert_eq!(ca_status(primary.any(), &primary.token).unwrap()["RemovedDatacenters"], json!([]));
 }
 
 #[test]
@@ -196,7 +184,7 @@ fn a_login_token_is_extended_only_with_what_the_current_binding_rules_grant() {
 fn a_restarted_server_does_not_wait_for_agents_that_have_the_new_root_from_another_server() {
     let mut cluster = Cluster::form(3);
     let directory = tempfile::tempdir().unwrap();
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
     let follower = cluster.followers().remove(0);
 
@@ -210,7 +198,7 @@ fn a_restarted_server_does_not_wait_for_agents_that_have_the_new_root_from_anoth
 
         let id = *id.get_or_insert_with(|| rotate(&cluster, &[]));
         std::thread::sleep(Duration::from_secs(4));
-        let status = status(cluster.any(), &cluster.token)?;
+        let status = ca_status(cluster.any(), &cluster.token)?;
         wait::holds(status["LastRotation"]["ID"] == id, || status["Rotation"].to_string())
     });
     assert_eq!(wait_until_over(&cluster, id.unwrap()), "finished");
@@ -226,9 +214,9 @@ fn an_agent_of_a_busy_secondary_refuses_a_stale_token() {
     secondary.server("a").wait_until_ready();
 
     let directory = tempfile::tempdir().unwrap();
-    let agent = agent(&secondary, "n1", &directory);
+    let agent = Agent::join(&secondary, "n1", directory.path());
     let create = ["acl", "token", "create", "--local", "--policy", "global-management", "--format", "json"];
-    let local = client(&secondary, carrack(&secondary, &create)["SecretID"].as_str().unwrap());
+    let local = client(&secondary, secondary.carrack(&create).expect_json()["SecretID"].as_str().unwrap());
     let workload = agent.client().with_token(&primary.token);
     expect_leaf(&workload, "web");
 
@@ -252,5 +240,8 @@ fn leaf_revoked_lists_more_revocations_than_one_response_has() {
         assert_eq!(operator.send("PUT", "/v1/carrack/revocation", Some(&body)).unwrap().status, 200);
     }
 
-    assert_eq!(carrack(&cluster, &["leaf", "revoked", "--format", "json"]).as_array().map(Vec::len), Some(1001));
+    assert_eq!(
+        cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_json().as_array().map(Vec::len),
+        Some(1001)
+    );
 }

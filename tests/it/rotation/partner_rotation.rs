@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use carrack_tests::{
     cluster::Cluster,
+    leaf::expect_leaf,
+    rotation::{ca_status, rotate, wait_until_over},
     server::{Server, Start},
     wait,
     wan::Wan,
 };
 use serde_json::Value;
-
-use crate::rotation::roots::{carrack, rotate, status, wait_until_over};
 
 /// These flags make a root rotation wait three hours for federated trust domains to poll the bundle, so that no test
 /// can pass by outlasting the wait.
@@ -36,7 +36,7 @@ fn expect_planned_wait(cluster: &Cluster) {
 #[track_caller]
 fn wait_for_partner_wait(cluster: &Cluster) -> String {
     wait::until("the partner wait", || {
-        let rotation = status(cluster.any(), &cluster.token)?["Rotation"].take();
+        let rotation = ca_status(cluster.any(), &cluster.token)?["Rotation"].take();
         let until = rotation["PartnerWaitUntil"].as_str().filter(|_| rotation["Waits"][1].is_null());
         until.map(str::to_owned).ok_or_else(|| rotation.to_string())
     })
@@ -52,7 +52,7 @@ fn a_rotation_activates_by_itself_after_three_refresh_intervals() {
 
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     let last =
-        status(cluster.any(), &cluster.token).expect("failed to read the server's status")["LastRotation"].take();
+        ca_status(cluster.any(), &cluster.token).expect("failed to read the server's status")["LastRotation"].take();
 
     // Compare the rotation's timestamps, which are in cluster time as recorded in the Raft log. The leader's estimate
     // of cluster time may be slightly ahead.
@@ -68,7 +68,7 @@ fn a_rotation_activates_by_itself_after_three_refresh_intervals() {
 fn the_wait_is_shown_and_can_be_skipped_and_rollbacks_do_not_wait() {
     let cluster = Cluster::builder(1).flags(&POLLED).form();
     expect_planned_wait(&cluster);
-    assert_eq!(carrack(&cluster, &["ca", "rotate", "--plan", "--format", "json"])["PartnerWait"], "3h");
+    assert_eq!(cluster.carrack(&["ca", "rotate", "--plan", "--format", "json"]).expect_json()["PartnerWait"], "3h");
     assert!(!cluster.carrack(&["ca", "rotate", "--plan", "--skip-partner-wait"]).expect_output().contains("waits 3h"));
 
     for command in ["resume", "rotate"] {
@@ -82,12 +82,12 @@ fn the_wait_is_shown_and_can_be_skipped_and_rollbacks_do_not_wait() {
 
     // Issue a leaf under the current root, so that the root stays in the trust bundle after it retires and a rollback
     // is possible.
-    crate::agent::serving::expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
+    expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &["--skip-partner-wait"])), "finished");
 
     cluster.carrack(&["ca", "rollback"]).expect_output();
     wait::until("the rollback to finish", || {
-        let status = status(cluster.any(), &cluster.token)?;
+        let status = ca_status(cluster.any(), &cluster.token)?;
         wait::holds(status["Rotation"].is_null() && status["LastRotation"]["RollsBack"] == true, || status.to_string())
     });
 }
@@ -109,7 +109,7 @@ fn one_polled_follower_delays_rotations_across_a_leader_change_until_a_server_is
 
     wait::until("the revocation", || cluster.carrack(&["ca", "revoke", "--server", &leader]).output_or_reason());
     wait::until("the rotation away from the compromised roots", || {
-        let status = status(cluster.any(), &cluster.token)?;
+        let status = ca_status(cluster.any(), &cluster.token)?;
         wait::holds(status["LastRotation"]["Cause"] == "a server is compromised", || status.to_string())
     });
 }
@@ -129,8 +129,8 @@ fn a_polled_secondary_delays_rotations_in_the_primary() {
 #[test]
 fn a_revoked_issuer_names_the_remaining_steps_and_its_rotation_does_not_wait() {
     let cluster = Cluster::builder(1).flags(&POLLED).form();
-    crate::agent::serving::expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
-    let ca = carrack(&cluster, &["status", "--format", "json"])["Ca"].take();
+    expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
+    let ca = cluster.carrack(&["status", "--format", "json"]).expect_json()["Ca"].take();
     let text = |value: &Value| value.as_str().expect("the ID is not a string").to_owned();
     let root = text(&ca["ActiveRootId"]);
     let issuer = text(&ca["Issuers"][0]["Id"]);

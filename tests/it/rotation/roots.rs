@@ -2,73 +2,29 @@
 //! datacenters. The agent's certificates must verify throughout, both for clients that trust only the old root and for
 //! clients that trust only the new one.
 
-use carrack_authority::{
-    key::Der,
-    x509::{
-        CertificateFacts,
-        chain::{Usage, verify_chain},
-        pem,
-    },
-};
+use carrack_authority::{key::Der, x509::CertificateFacts};
 use carrack_tests::{
+    agent::Agent,
     cluster::Cluster,
-    http::Http,
-    server::{Server, Start},
+    leaf::expect_leaf,
+    roots::{self, BUNDLE, ROOTS, leads_to, wait_for_leaf_under},
+    rotation::{ca_status, rotate, wait_until_over},
+    server::Start,
     wait,
     wan::Wan,
 };
-use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::agent::serving::{ROOTS, agent, expect_leaf, get};
-
-pub(crate) const BUNDLE: &str = "/v1/connect/ca/roots";
 const STATUS: &str = "/v1/carrack/ca";
-
-pub(crate) fn status(server: &Server, token: &str) -> Result<Value, String> {
-    server.client().with_token(token).read(&format!("{STATUS}?stale"))
-}
-
-pub(crate) fn carrack(cluster: &Cluster, arguments: &[&str]) -> Value {
-    cluster.carrack(arguments).expect_json()
-}
-
-pub(crate) fn rotate(cluster: &Cluster, flags: &[&str]) -> u64 {
-    let mut arguments = vec!["ca", "rotate", "--format", "json"];
-    arguments.extend(flags);
-    carrack(cluster, &arguments)["ID"].as_u64().expect("the response has no rotation ID")
-}
-
-/// Waits until the rotation has ended, and returns its final phase.
-#[track_caller]
-pub(crate) fn wait_until_over(cluster: &Cluster, id: u64) -> String {
-    wait::until("the rotation to end", || {
-        let status = status(cluster.any(), &cluster.token)?;
-        let last = &status["LastRotation"];
-        wait::holds(status["Rotation"].is_null() && last["ID"] == id, || status["Rotation"].to_string())?;
-        Ok(last["Phase"].as_str().unwrap_or_default().to_owned())
-    })
-}
 
 /// Waits until one of the rotation's `Waits` contains `reason`.
 #[track_caller]
 fn wait_until_blocked_by(cluster: &Cluster, reason: &str) {
     wait::until(reason, || {
-        let status = status(cluster.any(), &cluster.token)?;
+        let status = ca_status(cluster.any(), &cluster.token)?;
         let waits = status["Rotation"]["Waits"].to_string();
         wait::holds(waits.contains(reason), || format!("{} {waits}", status["Rotation"]["Phase"]))
     });
-}
-
-/// Returns each root in the trust bundle, paired with whether it is active.
-pub(crate) fn roots(client: &Http, path: &str) -> Vec<(bool, Der)> {
-    let bundle = get(client, path).json();
-    let roots = bundle["Roots"].as_array().expect("the response has no Roots array").iter().map(|root| {
-        let der = pem::decode_certificates(root["RootCert"].as_str().expect("the PEM field is not a string"))
-            .expect("failed to decode the PEM text");
-        (root["Active"] == true, der[0].clone())
-    });
-    roots.collect()
 }
 
 fn reports_in_progress(errors: &str, id: u64) -> bool {
@@ -79,43 +35,16 @@ fn key_kind(root: &Der) -> String {
     CertificateFacts::read(root.as_bytes()).expect("failed to parse the root certificate").public_key.kind.to_string()
 }
 
-/// Returns whether a leaf and the chain served with it verify against only `root`.
-pub(crate) fn leads_to(leaf: &Value, root: &Der) -> bool {
-    let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf response has no CertPEM"))
-        .expect("failed to decode the PEM text");
-    let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
-    let now = carrack_ports::WallClock::now(&carrack_base::system::SystemClock);
-    verify_chain(certificates[0].as_bytes(), &chain, &[root.as_bytes()], now, Usage::Server).is_ok()
-}
-
-/// Waits until the agent serves a leaf under the active root.
-#[track_caller]
-pub(crate) fn wait_for_leaf_under(client: &Http, service: &str, root: &Der) -> Value {
-    let issued_under = |leaf: &Value| {
-        let certificates =
-            pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf response has no CertPEM"))
-                .expect("failed to decode the PEM text");
-        let issuer =
-            CertificateFacts::read(certificates[1].as_bytes()).expect("failed to parse the issuer certificate");
-        let root = CertificateFacts::read(root.as_bytes()).expect("failed to parse the root certificate");
-        issuer.authority_key_id == root.key_id
-    };
-
-    wait::until("a leaf under the active root", || {
-        let leaf = expect_leaf(client, service);
-        wait::holds(issued_under(&leaf), || "the leaf is still under the previous root".into())?;
-        Ok(leaf)
-    })
-}
-
 #[test]
 fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     let mut cluster = Cluster::form(3);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let agent = agent(&cluster, "n1", &directory);
+    let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
     let first = expect_leaf(&client, "web");
-    let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("expected exactly one root, which is active") };
+    let [(true, former)] = &roots::certificates(&client, ROOTS)[..] else {
+        panic!("expected exactly one root, which is active")
+    };
 
     // Pause the rotation before activation. Nothing is issued under the new root, a second rotation is refused, and a
     // rollback is possible.
@@ -127,14 +56,14 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     assert!(reports_in_progress(&refused.errors, id), "{}", refused.errors);
     assert_eq!(expect_leaf(&client, "web")["SerialNumber"], first["SerialNumber"]);
     wait::until("the agent to receive the prepared root", || {
-        let active: Vec<bool> = roots(&client, ROOTS).iter().map(|(is_active, _)| *is_active).collect();
+        let active: Vec<bool> = roots::certificates(&client, ROOTS).iter().map(|(is_active, _)| *is_active).collect();
         wait::holds(active == [true, false], || format!("{active:?}"))
     });
 
-    carrack(&cluster, &["ca", "rollback", "--format", "json"]);
+    cluster.carrack(&["ca", "rollback", "--format", "json"]).expect_json();
     assert_eq!(wait_until_over(&cluster, id), "abandoned");
     wait::until("the bundle to contain only the original root", || {
-        let count = roots(&client, ROOTS).len();
+        let count = roots::certificates(&client, ROOTS).len();
         wait::holds(count == 1, || format!("{count} roots"))
     });
 
@@ -149,7 +78,8 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     assert_eq!(wait_until_over(&cluster, id), "finished");
 
     let (_, new) = wait::until("the agent to receive the new active root", || {
-        let new = roots(&client, ROOTS).into_iter().find(|(is_active, root)| *is_active && root != former);
+        let new =
+            roots::certificates(&client, ROOTS).into_iter().find(|(is_active, root)| *is_active && root != former);
         new.ok_or_else(|| "the former root is active".into())
     });
     assert_eq!(key_kind(&new), "ec-p384");
@@ -164,10 +94,10 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     }
 
     // After a rollback the previous root is active again, and leaves issued under the new root still verify.
-    carrack(&cluster, &["ca", "rollback", "--format", "json"]);
+    cluster.carrack(&["ca", "rollback", "--format", "json"]).expect_json();
     let back = wait_for_leaf_under(&client, "web", former);
     assert!(leads_to(&back, former));
-    let bundle = roots(&client, ROOTS);
+    let bundle = roots::certificates(&client, ROOTS);
     assert!(bundle.iter().any(|(_, root)| leads_to(&second, root)));
 
     // The leader finishes the rollback in a separate step, after it has activated the previous root.
@@ -188,16 +118,18 @@ fn a_rotation_completes_in_two_datacenters() {
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let client = secondary.any().client().with_token(&secondary.token);
-    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected exactly one root, which is active") };
+    let [(true, former)] = &roots::certificates(&client, BUNDLE)[..] else {
+        panic!("expected exactly one root, which is active")
+    };
 
     let id = rotate(&primary, &["--key-type", "rsa-2048"]);
     assert_eq!(wait_until_over(&primary, id), "finished");
     wait::until("the secondary to issue under the new root", || {
-        let status = status(secondary.any(), &secondary.token)?;
+        let status = ca_status(secondary.any(), &secondary.token)?;
         wait::holds(status["Activation"] == 2, || status.to_string())
     });
 
-    let bundle = roots(&client, BUNDLE);
+    let bundle = roots::certificates(&client, BUNDLE);
     let (_, new) = bundle.iter().find(|(is_active, _)| *is_active).expect("no root is active");
     assert_eq!(key_kind(new), "rsa-2048");
     let leaf = wait_for_leaf_under(&client, "web", new);
@@ -207,7 +139,7 @@ fn a_rotation_completes_in_two_datacenters() {
     let output = secondary.carrack(&["ca", "status"]).expect_output();
     assert!(output.contains("Roots are rotated in the primary datacenter dc1"), "{output}");
     wait::until("the primary to see the activation in dc2", || {
-        let status = status(primary.any(), &primary.token)?;
+        let status = ca_status(primary.any(), &primary.token)?;
         let dc2 = status["Datacenters"]
             .as_array()
             .and_then(|all| all.iter().find(|datacenter| datacenter["Name"] == "dc2"))
@@ -223,7 +155,7 @@ fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
     let cluster = Cluster::form(1);
     let run = |arguments: &[&str]| cluster.carrack(arguments);
     let active = || {
-        let status = carrack(&cluster, &["ca", "status", "--format", "json"]);
+        let status = cluster.carrack(&["ca", "status", "--format", "json"]).expect_json();
         let roots = status["Roots"].as_array().into_iter().flatten();
         roots.filter(|root| root["Phase"] == "active").map(|root| root["ID"].clone()).next().expect("no root is active")
     };
@@ -293,7 +225,7 @@ fn two_operators_change_two_settings_at_once() {
             scope.spawn(|| set(format!("CSRMaxPerSecond={}", 100 + round)));
         });
 
-        let config = &carrack(&cluster, &["ca", "config", "--format", "json"])["Config"];
+        let config = &cluster.carrack(&["ca", "config", "--format", "json"]).expect_json()["Config"];
         let found = (&config["LeafCertTTL"], &config["CSRMaxPerSecond"]);
         assert_eq!(found, (&format!("{}h", 20 + round).into(), &(100 + round).into()));
     }

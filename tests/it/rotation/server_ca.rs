@@ -5,17 +5,17 @@ use std::{fs, path::Path};
 
 use carrack_authority::plan::server_ca::expired_at;
 use carrack_tests::{
+    agent::Agent,
     cluster::Cluster,
     command::Carrack,
     in_process::{Datacenter, until},
+    leaf::expect_leaf,
     server::Start,
     wait,
 };
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::task::block_in_place;
-
-use crate::agent::serving::{agent, expect_leaf};
 
 fn server_roots(cluster: &Cluster) -> Result<Vec<Value>, String> {
     let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca")?;
@@ -44,7 +44,7 @@ fn list_members_over_https(cluster: &Cluster, server_ca: &Path) -> Result<String
 fn a_server_ca_rotation_disconnects_no_server_agent_or_client() {
     let mut cluster = Cluster::form(3);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let mut agent = agent(&cluster, "n1", &directory);
+    let mut agent = Agent::join(&cluster, "n1", directory.path());
     let old_ca = directory.path().join("kept.pem");
     fs::copy(cluster.any().data_directory().join("server-ca.pem"), &old_ca).expect("failed to copy the file");
     let before = wait_until_replaced(&cluster, 3);

@@ -14,12 +14,12 @@ use carrack_tests::{
     cluster::Cluster,
     file_program::{FileProgram, TlsPeer},
     http::Http,
+    leaf::leaf_path,
+    roots::BUNDLE,
     wait,
 };
 use serde_json::Value;
 use tempfile::NamedTempFile;
-
-use crate::{agent::serving::leaf_path, rotation::roots::BUNDLE};
 
 const ACCEPTS_REVOKED: &str = "party_accepts_revoked";
 const REJECTS_VALID: &str = "party_rejects_valid";

@@ -3,7 +3,7 @@
 use std::thread;
 
 use carrack_tests::{
-    http::runtime,
+    http::{put, runtime},
     oidc::{Behavior, Endpoint, Fault},
     platform::Platform,
     wait,
@@ -12,7 +12,6 @@ use futures::future::try_join_all;
 use serde_json::json;
 
 use super::{CALLBACK, Fixture, expect_ok, expect_provider_unavailable, post, text};
-use crate::access::audit::put;
 
 const REQUESTS_PER_SECOND: usize = 20;
 const PROVIDER_CALLS_MAX: usize = 16;

@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use carrack_tests::{
     cluster::Cluster,
+    http::put,
     needles::{Needles, files},
     oidc::{CLIENT_SECRET, Endpoint, MockProvider},
     server::Start,
@@ -13,7 +14,6 @@ use carrack_tests::{
 use serde_json::json;
 
 use super::{CALLBACK, CLIENT_NONCE, Fixture, expect_ok, expect_refusal, id_token_with, post, text};
-use crate::access::audit::put;
 
 #[test]
 fn a_server_that_joins_later_finishes_a_sign_in_and_no_secret_is_exposed() {

@@ -1,7 +1,7 @@
 //! The device flow: polling, the interval, and its refusals.
 
 use carrack_tests::{
-    http::HttpResponse,
+    http::{HttpResponse, put},
     oidc::{Behavior, Endpoint, Fault, USER_CODE, patched},
     wait,
 };
@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use super::{
     CALLBACK, Fixture, POLL_DEVICE, START_DEVICE, expect_ok, expect_provider_unavailable, expect_refusal, id_token_with,
 };
-use crate::access::audit::put;
 
 #[test]
 fn a_device_flow_creates_one_token_after_the_person_approves() {

@@ -2,13 +2,13 @@
 
 use carrack_tests::{
     cluster::Cluster,
+    http::put,
     oidc::{CLI_REDIRECT_URI, Endpoint, patched},
     platform::Platform,
 };
 use serde_json::{Value, json};
 
 use super::{AUTH_URL, CALLBACK, Fixture, auth_url_request, expect_ok, expect_refusal, post, text};
-use crate::access::audit::put;
 
 #[test]
 fn invalid_sign_in_requests_and_bare_id_tokens_are_refused() {

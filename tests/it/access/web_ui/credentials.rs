@@ -2,13 +2,13 @@
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Http, HttpResponse},
+    http::{Http, HttpResponse, put},
     server::Server,
+    tokens::team_administrator,
 };
 use serde_json::json;
 
 use super::{csrf_token, from_own_page, get, sign_in};
-use crate::{access::audit::put, access::audit_integrity::team_administrator};
 
 const ACME_CREDENTIALS: &str = "/v1/carrack/acme/credentials";
 

@@ -2,14 +2,13 @@
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Http, HttpResponse},
+    http::{Http, HttpResponse, put},
     oidc::{MockProvider, query_parameters},
     server::Server,
 };
 use serde_json::json;
 
 use super::{csrf_token, from_own_page, get, sign_in};
-use crate::access::audit::put;
 
 const START: &str = "/ui/oidc/start?method=sso";
 const SESSION_COOKIE: &str = "carrack-dc1=";

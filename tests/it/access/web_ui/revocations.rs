@@ -1,10 +1,14 @@
 //! The list of revocations, with the verifiers that have not loaded them.
 
-use carrack_tests::{cluster::Cluster, http::Http, wait};
+use carrack_tests::{
+    cluster::Cluster,
+    http::{Http, put},
+    tokens::team_administrator,
+    wait,
+};
 use serde_json::{Value, json};
 
 use super::search::{browser_for, issue, listed_serials, submit, text};
-use crate::{access::audit::put, access::audit_integrity::team_administrator};
 
 const SEARCH: &str = "/ui/revocations?search=";
 

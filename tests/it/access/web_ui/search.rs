@@ -2,12 +2,17 @@
 
 use std::fs;
 
-use carrack_tests::{cluster::Cluster, http::Http, openssl::expect_openssl, wait};
+use carrack_tests::{
+    cluster::Cluster,
+    http::{Http, put},
+    openssl::expect_openssl,
+    tokens::team_administrator,
+    wait,
+};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use super::{from_own_page, get, sign_in};
-use crate::{access::audit::put, access::audit_integrity::team_administrator};
 
 /// Returns a browser that is signed in with the token of an API client.
 pub(super) fn browser_for(cluster: &Cluster, client: &Http) -> Http {

@@ -1,10 +1,15 @@
 //! The pages of services, and the list of intentions when the matrix is too small.
 
-use carrack_tests::{cluster::Cluster, http::Http, wait};
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    http::{Http, put},
+    tokens::team_administrator,
+    wait,
+};
 use serde_json::json;
 
 use super::{csrf_token, from_own_page, get, sign_in};
-use crate::{access::audit::put, access::audit_integrity::team_administrator, agent::serving::agent};
 
 fn signed_in(cluster: &Cluster, api: &Http) -> Http {
     let session = sign_in(cluster.any(), api.token().expect("the client has no token"));
@@ -135,7 +140,7 @@ fn a_namespace_administrator_sees_the_instances_and_denials_of_its_own_services(
     let operator = cluster.any().client().with_token(&cluster.token);
     let team = team_administrator(&operator);
     let browser = signed_in(&cluster, &team);
-    let agent = agent(&cluster, "host-1", &directory);
+    let agent = Agent::join(&cluster, "host-1", directory.path());
     let workload = agent.client().with_token(&cluster.token);
 
     put(&workload, "/v1/agent/service/register?ns=team", &json!({ "Name": "db", "Port": 5432 }));

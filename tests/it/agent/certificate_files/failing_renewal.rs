@@ -5,7 +5,6 @@ use std::fs;
 use carrack_tests::{agent::Agent, cluster::Cluster, openssl::expect_openssl, renewal::Renewal, wait};
 
 use super::rotate;
-use crate::rotation::roots::carrack;
 
 #[test]
 fn roots_are_updated_and_reloaded_after_the_token_is_deleted() {
@@ -15,7 +14,8 @@ fn roots_are_updated_and_reloaded_after_the_token_is_deleted() {
     let read = |name: &str| fs::read_to_string(path(name)).map_err(|error| format!("{name}: {error}"));
     let hook = |writer: &str| format!("cp {0}/roots.pem {0}.loaded", path(writer));
 
-    let token = carrack(&cluster, &["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
+    let token =
+        cluster.carrack(&["acl", "token", "create", "--service-identity", "web", "--format", "json"]).expect_json();
     let secret = token["SecretID"].as_str().unwrap();
     let password_file = path("password");
     fs::write(path("token"), secret).unwrap();

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use carrack_base::system::SystemClock;
 use carrack_ports::WallClock;
-use carrack_tests::{cluster::Cluster, server::Start, wait};
+use carrack_tests::{cluster::Cluster, leaf::expect_leaf, server::Start, wait};
 use serde_json::{Value, json};
-
-use crate::{agent::serving::expect_leaf, rotation::roots::carrack};
 
 fn revoke_for_one_minute(cluster: &Cluster, leaf: &Value) {
     let until = SystemClock.now().plus(Duration::from_secs(60));
@@ -19,7 +17,7 @@ fn revoke_for_one_minute(cluster: &Cluster, leaf: &Value) {
 }
 
 fn check_revoked_until_expiry(cluster: &Cluster, leaf: &Value) -> Result<(), String> {
-    let all = carrack(cluster, &["leaf", "revoked", "--format", "json"]);
+    let all = cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_json();
     let entry = all.as_array().into_iter().flatten().find(|entry| entry["SerialNumber"] == leaf["SerialNumber"]);
 
     let not_after = leaf["ValidBefore"].as_str().expect("the leaf has no expiry time");

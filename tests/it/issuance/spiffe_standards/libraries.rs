@@ -7,12 +7,17 @@ use carrack_authority::{
     x509::{CertificateFacts, der, pem::encode_certificates},
 };
 use carrack_proto::workload::{X509svidRequest, X509svidResponse, spiffe_workload_api_client::SpiffeWorkloadApiClient};
-use carrack_tests::{cluster::Cluster, http::runtime, socket, wait};
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    http::runtime,
+    socket::{self, workload_request},
+    wait,
+};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, SanType};
 use serde_json::json;
 
 use super::{DOMAIN, put};
-use crate::federation::trust::{agent, workload_request};
 
 const GO: &str = "grpc-go/1.79.0";
 const JAVA: &str = "grpc-java-netty/1.79.0";
@@ -47,7 +52,7 @@ fn altered_root(original: &[u8], replacement: &[u8]) -> Der {
 fn the_workload_api_omits_malformed_federated_roots_only_for_go() {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().unwrap();
-    let agent = agent(&cluster, directory.path(), &["web"]);
+    let agent = Agent::join_with_socket(&cluster, directory.path(), &["web"]);
 
     let named = |name: &[u8; 6]| altered_root(b"\x0c\x04root", name);
     let usable = [b"\x0c\x04r_ot", b"\x13\x04r&ot", b"\x14\x04r\xf6ot", b"\x1e\x04\0r\0t"].map(named);
@@ -74,7 +79,7 @@ fn the_workload_api_omits_malformed_federated_roots_only_for_go() {
 fn short_chains_omit_the_cross_signed_certificate() {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().unwrap();
-    let mut agent = agent(&cluster, directory.path(), &["web"]);
+    let mut agent = Agent::join_with_socket(&cluster, directory.path(), &["web"]);
     let fetch_chain =
         || fetch_svids(directory.path(), JAVA).map(|response| der::split(&response.svids[0].x509_svid).unwrap());
 

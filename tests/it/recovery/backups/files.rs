@@ -22,11 +22,13 @@ use carrack_base::keys::{
 };
 use carrack_proto::stored::{self, Kind, Schema, backup::BackupHead};
 use carrack_server::backup::file::{self, Backup};
-use carrack_tests::command::Carrack;
+use carrack_tests::{
+    agent::Agent,
+    backup::Operator,
+    command::{Carrack, expect_failure},
+};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use sha2::{Digest as _, Sha256};
-
-use super::{Operator, expect_failure};
 
 type Members = BTreeMap<String, Vec<u8>>;
 
@@ -134,7 +136,7 @@ fn a_refused_upload_reports_its_status_and_an_endless_input_is_not_buffered() {
     let restore = ["snapshot", "restore", &backup];
     expect_failure(&cluster.any().carrack("99999999-8888-7777-6666-555555555555", &restore), "status 403");
 
-    let agent = crate::agent::serving::agent(&cluster, "host", &hosts);
+    let agent = Agent::join(&cluster, "host", hosts.path());
     let refused = agent.command(&cluster.token, &restore).run();
     expect_failure(&refused, "status 413");
     expect_failure(&refused, "--http-addr https://127.");

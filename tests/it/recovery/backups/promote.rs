@@ -8,14 +8,13 @@ use carrack_base::{
     system::SystemClock,
 };
 use carrack_ports::WallClock;
-use carrack_tests::{cluster::Cluster, http::Http, server::Start, wait};
+use carrack_tests::{
+    agent::Agent, backup::Operator, cluster::Cluster, command::expect_failure, http::Http, server::Start, wait,
+};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{
-    Operator, client, expect_failure, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token,
-};
-use crate::agent::serving::agent;
+use super::{client, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token};
 
 /// Checks that each host's current certificate verifies against each host's current trust bundle.
 #[track_caller]
@@ -53,7 +52,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     let mut old = Cluster::form(1);
     let mut promoted = Cluster::builder(1).secondary("dc2", &old).form();
     let mut other = Cluster::builder(1).secondary("dc3", &old).form();
-    let agents = [agent(&promoted, "two", &directory), agent(&other, "three", &directory)];
+    let agents = [Agent::join(&promoted, "two", directory.path()), Agent::join(&other, "three", directory.path())];
     let hosts = agents.each_ref().map(|agent| agent.client().with_token(&old.token));
     let [valid_token, leaked] = [(); 2].map(|()| put(&old, "/v1/acl/token", &json!({})));
     old.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
@@ -192,7 +191,7 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
     let root = roots(&old);
     let backup = operator.save(&old, "dc1.snap");
 
-    agent(&promoted, "asleep", &directory).kill();
+    Agent::join(&promoted, "asleep", directory.path()).kill();
     old.kill_all();
     promoted.carrack(&["federation", "promote"]).expect_output();
     wait_for_problems(&promoted, |problems| problems.contains(": asleep.") && problems.contains("--force-activate"));
@@ -330,7 +329,7 @@ fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_expor
     let flags = ["--recovery-recipient", &operator.recipient, "--trust-domain", "mesh.example"];
     let mut old = Cluster::builder(1).flags(&flags).form();
     let mut secondary = Cluster::builder(1).secondary("dc2", &old).form();
-    let mut agent = agent(&old, "host", &directory);
+    let mut agent = Agent::join(&old, "host", directory.path());
     let root = roots(&old).remove(0);
     let local = put(&secondary, "/v1/acl/token", &json!({ "Local": true }));
     let serial = text(&new_leaf(&client(&old), "stolen"), "SerialNumber");

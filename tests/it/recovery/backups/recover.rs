@@ -3,8 +3,10 @@
 use std::{fs, process::Stdio};
 
 use carrack_tests::{
+    agent::Agent,
+    backup::{Operator, recover},
     cluster::Cluster,
-    command::Carrack,
+    command::{Carrack, expect_failure},
     grpc::join_agent,
     http::runtime,
     server::{Server, Start},
@@ -13,30 +15,7 @@ use carrack_tests::{
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{
-    Operator, client, expect_failure, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token,
-};
-use crate::agent::serving::agent;
-
-/// Kills all servers, and replaces them with one that is recovered on a new machine. Returns the lost servers.
-#[track_caller]
-pub(crate) fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &str) -> Vec<Server> {
-    cluster.kill_all();
-    let mut server = Server::new(name, operator.directory());
-    let output = server.recover_command(backup, &operator.path("recovery.key")).run().expect_output();
-    assert!(output.contains("missing from the issuance log"), "{output}");
-
-    server.start(Start::Again);
-    wait::until("the server to be ready, or to wait for other datacenters", || {
-        let ready = server.client().send("GET", "/readyz", None)?;
-        let is_on_hold = ready.body.contains("waits for the revocations") && !ready.body.contains("no leader");
-        wait::holds(ready.status == 200 || is_on_hold, || ready.body)
-    });
-
-    let lost = std::mem::replace(&mut cluster.servers, vec![server]);
-    crate::access::audit::one(cluster, &["--action", "cluster.recover"]);
-    lost
-}
+use super::{client, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token};
 
 /// Restarts the only server of `secondary` with the new address of `primary`.
 pub(super) fn point_to(secondary: &mut Cluster, primary: &Cluster) {
@@ -61,7 +40,7 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let mut agent = agent(&primary, "host", &hosts);
+    let mut agent = Agent::join(&primary, "host", hosts.path());
     let [valid_token, leaked] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
     wait_for_token(&secondary, &leaked, true);
     let first_root = roots(&primary).remove(0);
@@ -168,7 +147,7 @@ fn agents_and_secondaries_leave_a_fenced_server() {
     let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let mut agent = agent(&primary, "host", &hosts);
+    let mut agent = Agent::join(&primary, "host", hosts.path());
     let token = put(&primary, "/v1/acl/token", &json!({ "ServiceIdentities": [{ "ServiceName": "web" }] }));
     let backup = operator.save(&primary, "one.snap");
 
@@ -232,7 +211,7 @@ fn a_failed_join_does_not_delay_the_replacement_of_a_lost_root() {
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     // The recovered primary learns of the newer root, but lacks its key. The stopped agent prolongs its replacement.
-    agent(&primary, "stopped", &directory).kill();
+    Agent::join(&primary, "stopped", directory.path()).kill();
     let backup = operator.save(&primary, "old.snap");
     let old_root = roots(&primary).remove(0);
     primary.carrack(&["agent", "remove", "stopped"]).expect_output();
@@ -311,7 +290,7 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = leaked.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let mut agent = agent(&primary, "host", &hosts);
+    let mut agent = Agent::join(&primary, "host", hosts.path());
     let old_root = roots(&primary).remove(0);
     let backup = leaked.save(&primary, "stolen.snap");
 

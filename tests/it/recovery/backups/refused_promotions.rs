@@ -1,9 +1,9 @@
 //! A revoked server, or a secondary whose promotion is forbidden, cannot fence the primary.
 
-use carrack_tests::{cluster::Cluster, server::Start, wait};
+use carrack_tests::{cluster::Cluster, command::expect_failure, server::Start, wait};
 use serde_json::{Value, json};
 
-use super::{client, expect_failure, new_leaf, put, reattach, run_json, text, wait_for_problems, wait_for_token};
+use super::{client, new_leaf, put, reattach, run_json, text, wait_for_problems, wait_for_token};
 
 /// Waits until the cluster's record of another datacenter has this value.
 #[track_caller]

@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeSet, fs};
 
-use carrack_tests::{cluster::Cluster, key_encryption::wait_for_problem, server::Start, wait};
+use carrack_tests::{
+    backup::Operator, cluster::Cluster, command::expect_failure, key_encryption::wait_for_problem, server::Start, wait,
+};
 use serde_json::{Value, json};
 
-use super::{Operator, expect_failure, put, roots, run_json};
+use super::{put, roots, run_json};
 
 /// Restarts the first server with hourly backups. Its state has settled, so the first backup needs no extra one.
 fn restart_with_backups(cluster: &mut Cluster, directory: &str) {

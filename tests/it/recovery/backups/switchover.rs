@@ -3,10 +3,16 @@
 use std::fs;
 
 use carrack_base::keys::sealing::{AgeSealer, Sealer, read_identities};
-use carrack_tests::{cluster::Cluster, command::CommandResult, server::Start, wait};
+use carrack_tests::{
+    backup::Operator,
+    cluster::Cluster,
+    command::{CommandResult, expect_failure},
+    server::Start,
+    wait,
+};
 use serde_json::json;
 
-use super::{Operator, client, expect_failure, new_leaf, put, roots, run_json, wait_for_problems, wait_for_token};
+use super::{client, new_leaf, put, roots, run_json, wait_for_problems, wait_for_token};
 
 const PRIMARY_STEP: &str = "/v1/carrack/switchover/primary";
 

@@ -1,22 +1,22 @@
 //! Checks that a recovery undoes no revocation or deletion, and withdraws nothing that is still valid.
 
-use carrack_tests::{cluster::Cluster, wait};
+use carrack_tests::{
+    agent::Agent,
+    backup::{Operator, recover},
+    cluster::Cluster,
+    wait,
+};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{
-    Operator, client, new_leaf, put,
-    recover::{point_to, recover},
-    roots, text, wait_for_problems, wait_for_token,
-};
-use crate::agent::serving::agent;
+use super::{client, new_leaf, put, recover::point_to, roots, text, wait_for_problems, wait_for_token};
 
 #[test]
 fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
     let operator = Operator::new();
     let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
-    let mut agent = agent(&primary, "host", &hosts);
+    let mut agent = Agent::join(&primary, "host", hosts.path());
     let workload = agent.client().with_token(&primary.token);
     let trusted = || workload.read("/v1/agent/connect/ca/roots").map(|bundle| bundle["Roots"].to_string());
 

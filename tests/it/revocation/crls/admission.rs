@@ -4,15 +4,16 @@ use std::{fs, thread};
 
 use carrack_tests::{
     cluster::Cluster,
+    command::expect_failure,
     openssl::expect_openssl,
     server::{Server, Start},
+    tokens::team_administrator,
     wait,
 };
 use flate2::read::GzDecoder;
 use serde_json::json;
 
 use super::{Leaf, REVOKED, VALID, Verifier, assert_contains, client, temporary_directory, write};
-use crate::{access::audit_integrity::team_administrator, recovery::backups::expect_failure};
 
 #[test]
 fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries_after_the_upgrade() {

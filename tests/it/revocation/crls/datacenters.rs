@@ -1,6 +1,7 @@
 //! CRLs replicate between datacenters in both directions, and survive the loss of the primary.
 
 use carrack_tests::{
+    backup::Operator,
     cluster::Cluster,
     server::{Server, Start},
     wait,
@@ -10,7 +11,6 @@ use super::{
     Leaf, NO_CRL, REVOKED, VALID, Verifier, assert_contains, client, subscribe, temporary_directory, text,
     wait_for_problem,
 };
-use crate::recovery::backups::Operator;
 
 fn issue(cluster: &Cluster, service: &str) -> Leaf {
     Leaf::issue(cluster.any(), &cluster.token, service)

@@ -3,9 +3,12 @@
 use std::fs;
 
 use carrack_tests::{
+    agent::Agent,
+    backup::Operator,
     cluster::Cluster,
     gnutls,
     http::Http,
+    leaf::expect_leaf,
     renewal::Renewal,
     server::{Server, Start},
     wait,
@@ -15,10 +18,6 @@ use serde_json::json;
 use super::{
     Leaf, NO_CRL, VALID, Verifier, assert_contains, client, subscribe, temporary_directory, text,
     wait_for_acknowledgement,
-};
-use crate::{
-    agent::serving::{agent, expect_leaf},
-    recovery::backups::Operator,
 };
 
 #[track_caller]
@@ -108,7 +107,7 @@ fn a_secondarys_only_issuer_is_withdrawn_after_its_certificates_are_renewed() {
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let (renewal, verifier) = subscribe(&secondary, &scratch.path().join("tls"));
-    let host = agent(&secondary, "host", &scratch);
+    let host = Agent::join(&secondary, "host", scratch.path());
     let agent_client = host.client().with_token(&secondary.token);
     let agents_leaf = expect_leaf(&agent_client, "db");
     let old = Leaf::issue(secondary.any(), &secondary.token, "api");

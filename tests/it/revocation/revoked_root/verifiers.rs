@@ -2,10 +2,8 @@
 
 use std::fs;
 
-use carrack_tests::{cluster::Cluster, http::Http, leaf::LeafFiles, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, leaf::LeafFiles, wait};
 use serde_json::json;
-
-use crate::{agent::serving::agent, rotation::roots::carrack};
 
 fn active_root(cluster: &Cluster) -> String {
     let roots = wait::until("the roots", || cluster.any().client().read("/v1/connect/ca/roots"));
@@ -37,7 +35,7 @@ fn authorize_denies_a_cross_signed_revoked_root_in_every_datacenter_and_agent() 
     let primary = Cluster::form(1);
     primary.carrack(&["intention", "create", "--allow", "*", "web"]).expect_output();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let mut agent = agent(&secondary, "web-1", &directory);
+    let mut agent = Agent::join(&secondary, "web-1", directory.path());
 
     let first_root = active_root(&primary);
     let valid = [(&primary, "api"), (&secondary, "db")]
@@ -49,7 +47,7 @@ fn authorize_denies_a_cross_signed_revoked_root_in_every_datacenter_and_agent() 
 
     primary.carrack(&["ca", "rollback"]).expect_output();
     wait::until("the rollback to finish", || {
-        let status = carrack(&primary, &["ca", "status", "--format", "json"]);
+        let status = primary.carrack(&["ca", "status", "--format", "json"]).expect_json();
         wait::holds(status["Rotation"].is_null() && active_root(&primary) == first_root, || status.to_string())
     });
     primary.carrack(&["ca", "revoke", "--root", &second_root, "--force"]).expect_output();

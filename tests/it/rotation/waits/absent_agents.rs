@@ -3,6 +3,7 @@
 use std::fs;
 
 use carrack_tests::{
+    agent::Agent,
     cluster::Cluster,
     file_program::FileProgram,
     server::{Server, Start},
@@ -14,7 +15,6 @@ use super::{
     ACCEPTS_REVOKED, REJECTS_VALID, handshake, issue_peer, problem_messages, read, rotate_and_watch,
     wait_until_cleared, wait_until_renewed, wait_until_reported,
 };
-use crate::agent::serving::agent;
 
 const STOPPED: &str = "agent/stopped";
 
@@ -65,8 +65,8 @@ fn a_stopped_agent_is_reported_only_after_it_misses_a_second_rotation() {
 fn remove_after_removes_only_the_disconnected_agent() {
     let directory = TempDir::new().unwrap();
     let cluster = Cluster::builder(1).flags(&[&configure_removal(&directory, "1m")]).form();
-    let _running = agent(&cluster, "running-host", &directory);
-    let mut stopped = agent(&cluster, "stopped-host", &directory);
+    let _running = Agent::join(&cluster, "running-host", directory.path());
+    let mut stopped = Agent::join(&cluster, "stopped-host", directory.path());
 
     let list_agents = || read(&cluster, "/v1/carrack/agents").to_string();
     assert!(list_agents().contains("stopped-host"));

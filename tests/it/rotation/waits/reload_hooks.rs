@@ -2,10 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use carrack_tests::{cluster::Cluster, file_program::FileProgram, wait};
+use carrack_tests::{
+    cluster::Cluster,
+    file_program::FileProgram,
+    rotation::{rotate, wait_until_over},
+    wait,
+};
 
 use super::{active_root, elements, handshake, is_in_bundle, issue_peer, open_waits, text, wait_until_renewed};
-use crate::rotation::roots::{rotate, wait_until_over};
 
 const AGENT: &str = "agent/host";
 /// The prefix of the ID of the `leaf get --renew` process.

@@ -1,13 +1,12 @@
 //! The status reports a stopped party whose files trust a revoked root, until it returns, is dismissed or is removed.
 
-use carrack_tests::{cluster::Cluster, file_program::FileProgram, server::Start, wait};
+use carrack_tests::{audit, cluster::Cluster, file_program::FileProgram, http::get, server::Start, wait};
 use serde_json::json;
 
 use super::{
     ACCEPTS_REVOKED, active_root, client, elements, handshake, issue_peer, open_waits, problem_messages,
     rotate_and_watch, text, wait_until_cleared, wait_until_renewed, wait_until_reported,
 };
-use crate::{access::audit, agent::serving::get};
 
 const RETURNING: &str = "agent/returning";
 const DISMISSED: &str = "agent/dismissed";

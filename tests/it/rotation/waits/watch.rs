@@ -1,10 +1,15 @@
 //! `ca rotate --watch` does not wait for certificates that have lost their holder, but their root stays trusted.
 
-use carrack_tests::{agent::Agent, cluster::Cluster, server::Start, wait};
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    leaf::{expect_leaf, leaf_path},
+    server::Start,
+    wait,
+};
 use tempfile::TempDir;
 
 use super::{active_root, elements, is_in_bundle, read, rotate_and_watch, text};
-use crate::agent::serving::{agent, expect_leaf, leaf_path};
 
 fn restart(agent: &mut Agent) {
     assert!(agent.stop(), "{}", agent.log());
@@ -33,7 +38,7 @@ fn watch_returns_after_a_token_is_deleted_and_an_agent_and_a_server_restart() {
     cluster.server("a").start(Start::Again);
     cluster.server("a").wait_until_ready();
 
-    let mut agent = agent(&cluster, "host", &directory);
+    let mut agent = Agent::join(&cluster, "host", directory.path());
     expect_leaf(&agent.client().with_token(&cluster.token), "restarted-agent");
     restart(&mut agent);
 
@@ -61,7 +66,7 @@ fn watch_returns_with_more_than_a_thousand_unattended_certificates() {
     let cluster = Cluster::form(1);
     let old_root = active_root(&cluster);
 
-    let mut agent = agent(&cluster, "host", &directory);
+    let mut agent = Agent::join(&cluster, "host", directory.path());
     let client = agent.client().with_token(&cluster.token);
     for number in 0..CERTIFICATES {
         wait::until("a certificate", || client.read(&leaf_path(&format!("service-{number}"))));
