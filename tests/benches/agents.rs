@@ -82,11 +82,7 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
     let grpc = server.grpc.to_string();
     let process = server.process_id();
     let roots = ServerRoots::from_pem(&std::fs::read_to_string(server.data_directory().join("server-ca.pem"))?)?;
-    let bench = Bench {
-        client: cluster.any().client().with_token(&cluster.token),
-        tracker: Arc::default(),
-        streams: arguments.streams,
-    };
+    let bench = Bench { client: cluster.client(), tracker: Arc::default(), streams: arguments.streams };
 
     runtime().block_on(async {
         let before = memory(process)?.resident_mib;
@@ -133,7 +129,7 @@ fn join(
     cluster: &mut Cluster,
     agents: usize,
 ) -> anyhow::Result<Vec<carrack_base::keys::server_keys::ServerCredential>> {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let grpc = cluster.any().grpc.to_string();
     let join = |number: usize| {
         let response =
@@ -148,7 +144,7 @@ fn join(
 
 /// Creates 100 tokens, each with one service identity.
 fn tokens(cluster: &Cluster) -> anyhow::Result<Vec<Uuid>> {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let make = |number: usize| {
         let body = json!({ "ServiceIdentities": [{ "ServiceName": format!("service-{number}") }] });
         let response = client.send("PUT", "/v1/acl/token", Some(&body)).map_err(anyhow::Error::msg)?.json();

@@ -117,7 +117,7 @@ struct Setup {
 impl Setup {
     /// Creates intentions that allow only `web` to connect to `db`, and a token for `db`.
     fn new(cluster: &Cluster) -> anyhow::Result<Self> {
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         for (source, action) in [("web", "allow"), ("api", "deny"), ("*", "deny")] {
             let path = format!("/v1/connect/intentions/exact?source={source}&destination=db");
             let put = client.send("PUT", &path, Some(&json!({ "Action": action }))).map_err(anyhow::Error::msg)?;

@@ -66,7 +66,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
     let certificates = fill(&cluster, arguments)?;
 
     let intentions = |method, body| {
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         (0..INTENTIONS).try_for_each(|number| {
             let path = format!("/v1/connect/intentions/exact?source=web&destination=db-{number}");
             let response = client.send(method, &path, body).map_err(anyhow::Error::msg)?;

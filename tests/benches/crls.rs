@@ -80,7 +80,7 @@ pub(crate) fn run(arguments: &CrlsArguments) -> anyhow::Result<()> {
 fn measure(build: &Build, arguments: &CrlsArguments, figures: &mut Figures) -> anyhow::Result<()> {
     let cluster = Cluster::builder(3).program(&build.program).form();
     let agents = usize::from(arguments.agents);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let tracker = Arc::new(StreamTracker::with_crls());
 
     progress("joining agents");

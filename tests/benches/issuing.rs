@@ -70,7 +70,7 @@ pub(crate) struct Workload {
 impl Workload {
     /// Creates a workload for the leaf route of every server.
     pub(crate) fn for_cluster(cluster: &Cluster) -> anyhow::Result<Self> {
-        let requests = leaf_requests(create_tokens(&cluster.any().client().with_token(&cluster.token))?);
+        let requests = leaf_requests(create_tokens(&cluster.client())?);
         Ok(Self { addresses: cluster.servers.iter().map(|server| server.http).collect(), requests })
     }
 

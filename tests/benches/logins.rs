@@ -113,7 +113,7 @@ impl IdentityProvider {
         method["Name"] = json!(name);
         let rule = json!({ "AuthMethod": name, "BindType": "service", "BindName": self.bind_name });
 
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
             let put = client.send("PUT", path, Some(&body)).map_err(anyhow::Error::msg)?;
             ensure!(put.status == 200, "{path}: {} {}", put.status, put.body);

@@ -58,7 +58,7 @@ pub(crate) fn compare(
         return Ok(Vec::new());
     }
 
-    let server = cluster.any().client().with_token(&cluster.token);
+    let server = cluster.client();
     let name = name(MEASURED);
     let paths = [("its tokens", "tokens"), ("its roles", "roles"), ("its policies", "policies")];
     let lists = paths.map(|(what, list)| (what, format!("/v1/acl/{list}?ns={name}&stale")));

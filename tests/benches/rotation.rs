@@ -198,7 +198,7 @@ fn rotate(
     arguments: &RotationArguments,
     add: &mut dyn FnMut(&str, f64),
 ) -> anyhow::Result<f64> {
-    let clients = Vec::from_iter(datacenters.iter().map(|cluster| cluster.any().client().with_token(&cluster.token)));
+    let clients = Vec::from_iter(datacenters.iter().map(|cluster| cluster.client()));
     let read = |client: &Http| client.read("/v1/carrack/ca?stale").map_err(anyhow::Error::msg);
 
     let started = wait::now();

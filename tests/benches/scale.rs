@@ -142,7 +142,7 @@ fn time_reads(client: &Http, path: &str, condition: &str, add: &mut dyn FnMut(&s
 }
 
 fn wait_until_replicated(secondary: &Cluster) {
-    let client = secondary.any().client().with_token(&secondary.token);
+    let client = secondary.client();
     wait::until("the tokens and intentions to be replicated", || {
         let federation = client.read("/v1/carrack/federation?stale")?;
         let streams = federation["Secondary"]["Streams"].as_array().ok_or("no streams are listed")?;

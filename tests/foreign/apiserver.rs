@@ -38,7 +38,7 @@ fn a_pod_can_log_in_until_its_service_account_is_deleted() {
     };
 
     let cluster = Cluster::form(1);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let put = |path: &str, body: &Value| client.send("PUT", path, Some(body)).expect("the server did not respond");
     let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": {
         "Host": kubernetes.address.to_string(),

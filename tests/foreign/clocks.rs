@@ -7,8 +7,15 @@ use std::{
 };
 
 use carrack_tests::{
-    agent::Agent, binary, cluster::Cluster, key_encryption::wait_for_problem, openssl::expect_openssl,
-    renewal::Renewal, script, server::Start, wait,
+    agent::Agent,
+    binary,
+    cluster::Cluster,
+    openssl::expect_openssl,
+    renewal::Renewal,
+    script,
+    server::Start,
+    status::{wait_for_problem, wait_until_resolved},
+    tokens, wait,
 };
 use tempfile::TempDir;
 
@@ -87,7 +94,7 @@ fn year(cluster: &Cluster) -> u32 {
 #[track_caller]
 fn wait_until_ahead(cluster: &Cluster, seconds: std::ops::Range<u64>) {
     wait::until("the cluster time to be reported as ahead of the clocks", || {
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         let ahead = client.read("/v1/carrack/clock")?["AheadSeconds"].clone();
         wait::holds(ahead.as_u64().is_some_and(|ahead| seconds.contains(&ahead)), || format!("{ahead} s"))
     });
@@ -126,11 +133,11 @@ fn postdated_certificates_are_reported_and_replaced_after_the_clocks_are_correct
     get_once();
 
     clock.set_right();
-    wait_for_problem(cluster.any(), &cluster.token, "certificates_postdated", Some("svc/once"));
+    wait_for_problem(&cluster, "certificates_postdated", "svc/once");
     get_once();
 
     // The problem also covers the agent's own certificate, and the one in its cache.
-    wait_for_problem(cluster.any(), &cluster.token, "certificates_postdated", None);
+    wait_until_resolved(&cluster, "certificates_postdated");
     agent.wait_until_ready();
 }
 
@@ -139,8 +146,7 @@ fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     let wrong = Clock::wrong_by("+0");
     let mut cluster = Cluster::builder(3).program(&wrong.program()).form();
     expect_new_leaf_is_valid(&cluster);
-    let create = ["acl", "token", "create", "--description", "for a day", "--ttl", "24h", "--format", "json"];
-    let token = cluster.carrack(&create).expect_json();
+    let token = tokens::create_with_cli(&cluster, &["--description", "for a day", "--ttl", "24h"]);
     let initial_year = year(&cluster);
 
     for server in &mut cluster.servers {
@@ -169,7 +175,7 @@ fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     }
 
     wait::until("a server to issue again", || {
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         let response = client.send("GET", "/v1/agent/connect/ca/leaf/web", None)?;
         wait::holds(response.status == 200, || response.body.clone())
     });

@@ -12,9 +12,11 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     http::Http,
+    json::text,
     ports::free_address,
     program,
     proxy::{EchoClient, Proxy, start_echo_server},
+    roots,
     steady::SteadyLoad,
     vault_server::VaultServer,
     wait,
@@ -22,14 +24,8 @@ use carrack_tests::{
 use rustix::process::getuid;
 use serde_json::{Value, json};
 
+use self::consul::send;
 pub(crate) use self::consul::{Consul, program as consul_program};
-use self::consul::{send, text};
-
-fn active_root(client: &Http) -> String {
-    let roots = client.read("/v1/connect/ca/roots").expect("failed to read the roots");
-    let active = roots["Roots"].as_array().into_iter().flatten().find(|root| root["Active"] == true);
-    text(active.expect("no root is active"), "RootCert").trim().into()
-}
 
 #[test]
 #[ignore = "run by .ci/full slow"]
@@ -99,7 +95,7 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     drop(old_db_proxy);
     load.wait_for(50);
     route(&[new_web]);
-    let consul_root = active_root(&consul.client);
+    let consul_root = roots::active_pem(&consul.client).trim().to_owned();
     drop((old_web_proxy, consul));
 
     let leaf =
@@ -109,11 +105,11 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     wait::until("a certificate under the new root", || wait::holds(leaf()? != before, String::new));
     load.wait_for(100);
     load.expect_no_failure();
-    assert_ne!(active_root(&cluster.any().client()), consul_root);
+    assert_ne!(roots::active_pem(&cluster.any().client()).trim(), consul_root);
 
     assert!(cluster.carrack(&["ca", "status"]).expect_output().contains("carrack import finish"));
     assert!(cluster.carrack(&["import", "finish"]).expect_output().contains("stays trusted"));
-    assert!(cluster.carrack(&["ca", "roots", "--pem"]).expect_output().contains(&consul_root));
+    assert!(roots::bundle_pem(&cluster).contains(&consul_root));
 }
 
 /// Returns an ACL token's allow or deny decisions for a fixed list of resources, or `None` if the server rejects the
@@ -141,7 +137,7 @@ fn assert_same_decisions(consul: &Consul, cluster: &Cluster, secrets: &[String])
     let names = ["web", "db", "vault", "other"];
     for (source, destination) in names.into_iter().flat_map(|source| names.map(|destination| (source, destination))) {
         let path = format!("/v1/connect/intentions/check?source={source}&destination={destination}");
-        let [ours, theirs] = [&cluster.any().client().with_token(&cluster.token), &consul.client]
+        let [ours, theirs] = [&cluster.client(), &consul.client]
             .map(|client| send(client, "GET", &path, &Value::Null)["Allowed"].clone());
         assert_eq!(ours, theirs, "{path}");
     }
@@ -198,13 +194,13 @@ fn consul_and_carrack_make_the_same_decisions_after_every_import() {
     assert!(cluster.carrack(&["import", "finish"]).expect_output().contains("not in the trust bundle"));
     let again = consul.import_snapshot(&cluster, &[]).expect_json();
     assert_eq!((&again["Changes"], &again["Counts"]["token"]["Create"]), (&json!([]), &json!(0)));
-    assert_eq!(active_root(&cluster.any().client()), active_root(&consul.client));
+    assert_eq!(roots::active_pem(&cluster.any().client()).trim(), roots::active_pem(&consul.client).trim());
 
     send(&consul.client, "DELETE", &format!("/v1/acl/token/{accessor}"), &Value::Null);
-    send(&consul.client, "DELETE", &format!("/v1/acl/policy/{}", text(&limits, "ID")), &Value::Null);
+    send(&consul.client, "DELETE", &format!("/v1/acl/policy/{}", text(&limits["ID"])), &Value::Null);
     policy("limits", r#"service "web" { policy = "deny" }"#, &[]);
     consul.put(
-        &format!("acl/role/{}", text(&role, "ID")),
+        &format!("acl/role/{}", text(&role["ID"])),
         json!({ "Name": "renamed", "Policies": [{ "Name": "all" }, { "Name": "limits" }] }),
     );
     consul.put(
@@ -225,7 +221,7 @@ fn every_import_returns_the_ca_configuration_as_it_was_written_in_consul() {
         let config = json!({ "LeafCertTTL": ttl, "IntermediateCertTTL": "8760h" });
         consul.put("connect/ca/configuration", json!({ "Provider": "consul", "Config": config }));
         consul.import_snapshot(&cluster, &[]).expect_output();
-        let stored = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration");
+        let stored = cluster.client().read("/v1/connect/ca/configuration");
         assert_eq!(stored.unwrap()["Config"], config);
     }
 }
@@ -261,5 +257,5 @@ fn a_root_in_vault_is_imported_without_a_snapshot() {
     let cluster = consul.form_carrack(1);
 
     assert_eq!(consul.import_live(&cluster)["Root"], "active");
-    assert_eq!(active_root(&cluster.any().client()), active_root(&consul.client));
+    assert_eq!(roots::active_pem(&cluster.any().client()).trim(), roots::active_pem(&consul.client).trim());
 }

@@ -7,7 +7,7 @@ use carrack_tests::{
     http::{Http, HttpResponse},
     server::{Server, Start},
     small_disk::SmallDisk,
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ impl Fixture {
             server.carrack("", &["acl", "bootstrap", "--format", "json"]).output_or_reason()
         });
         let token: Value = serde_json::from_str(&token).expect("the output of `acl bootstrap` is not JSON");
-        let token = token["SecretID"].as_str().expect("the token has no SecretID").to_owned();
+        let token = tokens::secret(&token).to_owned();
         Self { server, token, policies: 0, disk }
     }
 

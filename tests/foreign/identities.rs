@@ -64,7 +64,7 @@ pub(crate) fn add_agent(cluster: Cluster, services: &[&str]) -> (Cluster, Agent,
 pub(crate) fn rotate(cluster: &Cluster) {
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     wait::until("the rotation to finish", || {
-        let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
+        let status = cluster.client().read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
     });
 }

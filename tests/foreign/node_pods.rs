@@ -186,7 +186,7 @@ fn an_agent_identifies_only_the_running_pods_of_the_node_that_it_proved() {
     let created = kubernetes.administrator.send("POST", "/api/v1/namespaces/shop/pods", Some(&large_pod)).unwrap();
     host.expect_service(&burstable(created.json()["metadata"]["uid"].as_str().unwrap()), "web");
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let rules = client.read("/v1/acl/binding-rules?authmethod=k8s").unwrap();
     for mut rule in rules.as_array().unwrap().clone() {
         rule["Selector"] = json!("pod.name != unbound");
@@ -247,7 +247,7 @@ fn certificates_of_pods_outlive_a_leaving_agent_until_they_are_replaced_or_the_p
     let kubernetes = PodCluster::start(&cluster).unwrap();
     let [web, api] = ["web", "api"].map(|name| burstable(&kubernetes.create_pod(name, name, "n1").unwrap()));
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let in_use = |text: &str| client.read("/v1/carrack/leaves?usage=in-use").unwrap().to_string().matches(text).count();
     let start_agent = |name: &str| {
         let token = kubernetes.log_in_agent(&cluster, name, "agent", "n1").unwrap();

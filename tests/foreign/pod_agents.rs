@@ -60,7 +60,7 @@ impl Setup {
             kubernetes.kubectl(command).expect("failed to prepare the namespace");
         }
 
-        let setup = Self { operator: cluster.any().client().with_token(&cluster.token), cluster, kubernetes };
+        let setup = Self { operator: cluster.client(), cluster, kubernetes };
         setup.delete_binding_rule("node");
         setup
     }

@@ -12,6 +12,7 @@ use carrack_tests::{
     cluster::Cluster,
     foreign::Python,
     http::Http,
+    json::text,
     steady::SteadyLoad,
     tls::{Credential, PeerPair},
     wait,
@@ -23,10 +24,6 @@ const SIGNER: &str = "carrack.example/mesh";
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1alpha1/namespaces/default/podcertificaterequests";
 const BUNDLE: &str = "/apis/certificates.k8s.io/v1beta1/clustertrustbundles/carrack.example:mesh:roots";
 const PODS: usize = 1000;
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).into()
-}
 
 /// Creates a Kubernetes object. Retries, because the API server's admission plugins see new objects with a delay.
 fn create(client: &Http, path: &str, object: &Value) -> Value {
@@ -106,8 +103,9 @@ impl Kubelet {
     fn project(&self, request: &Request) -> ProjectedFiles {
         ProjectedFiles {
             credential_bundle: request.key.serialize_pem()
-                + &text(&self.wait_for("Issued", request)["certificateChain"]),
-            roots: text(&self.own.read(BUNDLE).expect("failed to read the ClusterTrustBundle")["spec"]["trustBundle"]),
+                + text(&self.wait_for("Issued", request)["certificateChain"]),
+            roots: text(&self.own.read(BUNDLE).expect("failed to read the ClusterTrustBundle")["spec"]["trustBundle"])
+                .to_owned(),
         }
     }
 }
@@ -145,7 +143,7 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
     kubectl("create clusterrolebinding reviewer --clusterrole=reviewer --serviceaccount=default:reviewer").unwrap();
 
     let mut cluster = Cluster::form(3);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": {
         "Host": kubernetes.address.to_string(), "CACert": fs::read_to_string(kubernetes.ca()).unwrap(),
         "ServiceAccountJWT": kubectl("create token reviewer").unwrap(), "SignerName": SIGNER,

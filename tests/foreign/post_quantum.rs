@@ -20,7 +20,7 @@ use carrack_tests::{
     ports::free_address,
     program,
     proxy::{EchoClient, Proxy, start_echo_server},
-    released,
+    released, roots,
     steady::SteadyLoad,
     wait,
     wan::Wan,
@@ -107,11 +107,7 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
     let plan = carrack(&primary, "ca rotate --key-type ml-dsa-65 --plan").expect_output();
     assert!(plan.contains("OpenSSL 3.0") && plan.contains("stay classical"), "{plan}");
 
-    let active_root = || {
-        let roots = primary.any().client().read("/v1/connect/ca/roots").unwrap();
-        let active = roots["Roots"].as_array().unwrap().iter().find(|root| root["Active"] == true);
-        active.unwrap()["RootCert"].as_str().unwrap().to_owned()
-    };
+    let active_root = || roots::active_pem(&primary.any().client());
     fs::write(directory.join("input"), "?").unwrap();
     for (command, kind) in [
         ("ca rotate --key-type ml-dsa-65 --yes", KeyKind::MlDsa65),
@@ -270,7 +266,7 @@ fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
 
     let bundle = cluster.any().client().read("/v1/carrack/bundle").unwrap();
     let partner = Cluster::form(1);
-    let partner = partner.any().client().with_token(&partner.token);
+    let partner = partner.client();
     let stored =
         partner.send("PUT", "/v1/carrack/bundles/other.example", Some(&serde_json::json!({ "Bundle": bundle })));
     assert_eq!(stored.unwrap().status, 200);

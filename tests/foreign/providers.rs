@@ -70,7 +70,7 @@ impl Fixture {
     }
 
     fn status(&self) -> Result<Value, String> {
-        self.cluster.any().client().with_token(&self.cluster.token).read("/v1/carrack/ca")
+        self.cluster.client().read("/v1/carrack/ca")
     }
 
     fn write(&self, name: &str, text: &str) -> String {
@@ -281,7 +281,7 @@ fn a_company_ca_signs_a_root_whose_key_never_leaves_the_servers() {
 
     carrack(&["ca", "import", &signed, &root]).expect_output();
     wait::until_within("the company's root to be active", STEP_TIMEOUT, || {
-        let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca")?;
+        let status = cluster.client().read("/v1/carrack/ca")?;
         wait::holds(status["Rotation"].is_null() && status["LastRotation"].is_object(), || status.to_string())
     });
     let again = carrack(&["ca", "import", &signed, &root]);

@@ -192,7 +192,7 @@ fn an_operator_imports_a_company_ca_and_openssl_verifies_a_leaf_under_it() {
     std::fs::write(&certificates, format!("{}{top}", company.mesh)).expect("failed to write a test file");
 
     let cluster = Cluster::form(1);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let get = |path: &str| client.send("GET", path, None).expect("the HTTP request failed").body;
     std::fs::write(path("own.pem"), get("/v1/connect/ca/roots?pem=true")).expect("failed to write a test file");
 

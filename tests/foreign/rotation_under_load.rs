@@ -141,7 +141,7 @@ impl Fixture {
 
     /// Starts a rotation and returns its ID.
     fn start_rotation(&self, body: &Value) -> u64 {
-        let client = self.primary.any().client().with_token(&self.primary.token);
+        let client = self.primary.client();
         let newest = || {
             let status = client.read("/v1/carrack/ca")?;
             Ok(status["Rotation"]["ID"].as_u64().or(status["LastRotation"]["ID"].as_u64()))
@@ -166,7 +166,7 @@ impl Fixture {
     }
 
     fn status(&self) -> Result<Value, String> {
-        self.primary.any().client().with_token(&self.primary.token).read("/v1/carrack/ca?stale")
+        self.primary.client().read("/v1/carrack/ca?stale")
     }
 
     fn wait_until_paused(&self) {

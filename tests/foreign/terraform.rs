@@ -67,7 +67,7 @@ fn every_supported_resource_is_applied_changed_and_destroyed_with_empty_plans() 
     web.read("/v1/agent/connect/ca/leaf/web").unwrap();
 
     workspace.run("destroy -auto-approve");
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     for (list, built_in) in
         [("acl/tokens", 2), ("acl/policies", 1), ("acl/roles", 0), ("acl/auth-methods", 0), ("connect/intentions", 0)]
     {

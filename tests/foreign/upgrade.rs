@@ -6,11 +6,12 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     command::CommandResult,
-    key_encryption::{wait_for_problem, write_wrapping_key},
+    key_encryption::write_wrapping_key,
     load::Load,
     released::{self, Release},
     revocation::{EnforcingAgent, revoke_new_leaf},
     server::{Server, Start},
+    status::wait_until_resolved_on,
     wait,
 };
 use serde_json::{Value, json};
@@ -107,7 +108,7 @@ fn the_released_binary_opens_a_directory_until_its_keys_are_encrypted() {
     }
 
     wait::until("the upgrade to finish", || server.carrack(&token, &["upgrade", "finish"]).output_or_reason());
-    wait_for_problem(server, &token, "keys_not_encrypted", None);
+    wait_until_resolved_on(server, &token, "keys_not_encrypted");
 
     assert!(server.stop().success());
     (server.flags, server.program) = (Vec::new(), Some(released.into()));
@@ -129,7 +130,7 @@ fn a_level_4_server_opens_keys_that_this_build_has_encrypted() {
     server.flags = vec![format!("--wrapping-key={wrapping_key}")];
     for program in [None, Some(&*released)] {
         install(server, program);
-        wait_for_problem(server, &token, "keys_not_encrypted", None);
+        wait_until_resolved_on(server, &token, "keys_not_encrypted");
         assert!(server.data_directory().join("keys/keys.enc").exists());
         wait::until("a certificate", || server.client().with_token(&token).read("/v1/agent/connect/ca/leaf/web"));
     }

@@ -42,7 +42,7 @@ fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
     let program = program::find("vault", "vault=1.21.4").expect("failed to install the Vault CLI");
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let cluster = Cluster::form(1);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });

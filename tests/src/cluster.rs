@@ -11,6 +11,7 @@ use tempfile::TempDir;
 pub use self::builder::ClusterBuilder;
 use crate::{
     command::CommandResult,
+    http::Http,
     issuance::IssuanceLog,
     server::{Server, Start},
     wait,
@@ -158,6 +159,14 @@ impl Cluster {
     /// Panics if no server is running.
     pub fn any(&self) -> &Server {
         self.servers.iter().find(|server| server.is_running()).expect("no server is running")
+    }
+
+    /// Returns a client of the first running server, with the management token.
+    ///
+    /// # Panics
+    /// Panics if no server is running.
+    pub fn client(&self) -> Http {
+        self.any().client().with_token(&self.token)
     }
 
     /// Returns the server named `name`.

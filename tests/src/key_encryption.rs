@@ -136,20 +136,3 @@ pub fn expect_refused_start(server: &mut Server, keys: WrappingKeys<'_>, phrase:
     assert!(server.log()[logged..].contains(phrase), "expected `{phrase}`: {}", server.log_tail());
     assert!(contents() == before, "a refused start changed the data directory");
 }
-
-/// Waits until the status has a problem with this code and phrase. Without a phrase, waits until it has no such
-/// problem.
-#[track_caller]
-pub fn wait_for_problem(server: &Server, token: &str, code: &str, phrase: Option<&str>) {
-    wait::until(&format!("the problem {code} with {phrase:?}"), || {
-        let problems = server.status(token)?["ProblemDetails"].take();
-        let mut matching = problems.as_array().into_iter().flatten().filter(|problem| problem["Code"] == code);
-        let is_expected = match phrase {
-            Some(phrase) => {
-                matching.any(|problem| problem["Message"].as_str().is_some_and(|message| message.contains(phrase)))
-            }
-            None => matching.next().is_none(),
-        };
-        wait::holds(is_expected, || problems.to_string())
-    });
-}

@@ -22,6 +22,7 @@ pub mod grpc;
 pub mod http;
 pub mod in_process;
 pub mod issuance;
+pub mod json;
 pub mod key_encryption;
 pub mod kubernetes;
 pub mod leaf;

@@ -38,7 +38,7 @@ impl PodCluster {
             "Host": pods.server.address.to_string(), "CACert": fs::read_to_string(pods.server.ca())?,
             "ServiceAccountJWT": reviewer_token, "NodeAgentAccounts": ["shop/agent"],
         }});
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         wait::until("the auth method to be accepted", || {
             let response = client.send("PUT", "/v1/acl/auth-method", Some(&method))?;
             if let Some((_, manifest)) = response.body.split_once("\n\n") {

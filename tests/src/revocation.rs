@@ -95,7 +95,7 @@ impl EnforcingAgent {
 /// Panics if either step fails.
 #[track_caller]
 pub fn revoke_new_leaf(cluster: &Cluster, service: &str) -> Value {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let leaf = wait::until("a certificate", || client.read(&format!("/v1/agent/connect/ca/leaf/{service}")));
 
     let serial = leaf["SerialNumber"].as_str().expect("the leaf has no `SerialNumber`");

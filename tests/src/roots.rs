@@ -11,7 +11,9 @@ use carrack_authority::{
 use serde_json::Value;
 
 use crate::{
+    cluster::Cluster,
     http::{Http, get},
+    json::{elements, text},
     leaf::expect_leaf,
     wait,
 };
@@ -20,6 +22,42 @@ use crate::{
 pub const BUNDLE: &str = "/v1/connect/ca/roots";
 /// Consul's route for the trust bundle that an agent has cached.
 pub const ROOTS: &str = "/v1/agent/connect/ca/roots";
+
+/// Waits until the client's server or agent serves the trust bundle, and returns it.
+#[track_caller]
+pub fn bundle(client: &Http) -> Value {
+    wait::until("the roots", || client.read(BUNDLE))
+}
+
+/// Returns the IDs of the roots in the trust bundle, with the active root first.
+#[track_caller]
+pub fn ids(cluster: &Cluster) -> Vec<String> {
+    let bundle = bundle(&cluster.client());
+    let mut roots = bundle["Roots"].as_array().expect("the trust bundle has no list of roots").clone();
+
+    roots.sort_by_key(|root| root["Active"] != true);
+    roots.iter().map(|root| text(&root["ID"]).to_owned()).collect()
+}
+
+/// Returns the ID of the active root.
+#[track_caller]
+pub fn active_id(cluster: &Cluster) -> String {
+    text(&bundle(&cluster.client())["ActiveRootID"]).to_owned()
+}
+
+/// Returns the certificate of the active root as PEM.
+#[track_caller]
+pub fn active_pem(client: &Http) -> String {
+    let bundle = bundle(client);
+    let active = elements(&bundle["Roots"]).iter().find(|root| root["Active"] == true);
+    text(&active.expect("no root is active")["RootCert"]).to_owned()
+}
+
+/// Returns the trust bundle as `carrack ca roots --pem` prints it.
+#[track_caller]
+pub fn bundle_pem(cluster: &Cluster) -> String {
+    cluster.carrack(&["ca", "roots", "--pem"]).expect_output()
+}
 
 /// Returns each root in the trust bundle, paired with whether it is active.
 pub fn certificates(client: &Http, path: &str) -> Vec<(bool, Der)> {

@@ -7,7 +7,7 @@ use carrack_tests::{
     discovery::{Application, Datacenter, Host, read_name},
     ports::free_address,
     processes::ServerProcesses,
-    wait,
+    tokens, wait,
 };
 use serde_json::json;
 
@@ -16,9 +16,8 @@ use crate::{consul_import::consul_program, isolation};
 
 /// Returns a CLI whose token has only the service identity of `service`.
 fn cli_for<'a>(program: &'a Path, datacenter: &Datacenter, host: &Host, service: &str) -> ConsulCli<'a> {
-    let create = ["acl", "token", "create", "--service-identity", service, "--format", "json"];
-    let created = datacenter.cluster.carrack(&create).expect_json();
-    let token = created["SecretID"].as_str().expect("the token has no secret").to_owned();
+    let created = tokens::create_with_cli(&datacenter.cluster, &["--service-identity", service]);
+    let token = tokens::secret(&created).to_owned();
 
     ConsulCli { program, agent: host.agent.http, token }
 }
@@ -40,7 +39,7 @@ fn start_sidecar(consul: &ConsulCli<'_>, service: &str, port: u16, proxy_setting
 
 /// Creates a prepared query for `web`, and returns the `upstreams` block that serves it on `port`.
 fn create_query_upstream(datacenter: &Datacenter, port: u16) -> String {
-    let client = datacenter.cluster.any().client().with_token(&datacenter.cluster.token);
+    let client = datacenter.cluster.client();
     let query = json!({ "Name": "nearest", "Service": { "Service": "web" } });
     let created = client.send("POST", "/v1/query", Some(&query)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);

@@ -4,7 +4,8 @@ use std::{net::SocketAddr, path::PathBuf, process::Command};
 
 use anyhow::{Error, ensure};
 use carrack_tests::{
-    cluster::Cluster, command::CommandResult, http::Http, ports::free_address, processes::ServerProcesses, program,
+    cluster::Cluster, command::CommandResult, http::Http, json::text, ports::free_address, processes::ServerProcesses,
+    program,
 };
 use serde_json::{Value, json};
 
@@ -12,10 +13,6 @@ pub(super) const MANAGEMENT: &str = "6f1f4c1e-52a7-4a53-9d0c-3b1f0c7a9e11";
 
 pub(crate) fn program() -> PathBuf {
     program::find("consul", "consul=1.7.3").expect("failed to install Consul")
-}
-
-pub(super) fn text(object: &Value, field: &str) -> String {
-    object[field].as_str().unwrap_or_else(|| panic!("{object} has no {field}")).into()
 }
 
 pub(super) fn send(client: &Http, method: &str, path: &str, body: &Value) -> Value {
@@ -83,7 +80,7 @@ impl Consul {
                 roots["Roots"][0].is_object() && read("/v1/catalog/nodes")?[0].is_object(),
                 "Consul is not initialized"
             );
-            Ok(text(&roots, "TrustDomain"))
+            Ok(text(&roots["TrustDomain"]).to_owned())
         });
 
         Self {
@@ -101,14 +98,14 @@ impl Consul {
 
     /// Creates a token, and returns its secret.
     pub(super) fn token(&self, body: Value) -> String {
-        text(&self.put("acl/token", body), "SecretID")
+        text(&self.put("acl/token", body)["SecretID"]).to_owned()
     }
 
     /// Creates an intention, and returns its ID.
     pub(super) fn intention(&self, source: &str, destination: &str, action: &str) -> String {
         let body =
             json!({ "SourceName": source, "DestinationName": destination, "Action": action, "SourceType": "consul" });
-        text(&send(&self.client, "POST", "/v1/connect/intentions", &body), "ID")
+        text(&send(&self.client, "POST", "/v1/connect/intentions", &body)["ID"]).to_owned()
     }
 
     /// Makes `proxy` the only address of the service `db` in the catalog.

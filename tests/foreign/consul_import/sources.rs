@@ -2,11 +2,11 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use carrack_tests::{cluster::Cluster, ports::free_address, wait};
+use carrack_tests::{cluster::Cluster, json::text, ports::free_address, wait};
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::consul::{Consul, MANAGEMENT, text};
+use super::consul::{Consul, MANAGEMENT};
 
 /// Creates `NAME.pem` and `NAME.key`, and returns their paths.
 fn certificate(directory: &Path, name: &str, options: &str) -> [String; 2] {
@@ -67,12 +67,7 @@ fn consuls_api_is_read_with_a_client_certificate() {
 }
 
 fn effective_config(cluster: &Cluster) -> Value {
-    cluster
-        .any()
-        .client()
-        .with_token(&cluster.token)
-        .read("/v1/connect/ca/configuration")
-        .expect("failed to read the CA configuration")["Effective"]
+    cluster.client().read("/v1/connect/ca/configuration").expect("failed to read the CA configuration")["Effective"]
         .clone()
 }
 
@@ -126,7 +121,7 @@ fn finishing_waits_for_the_longer_leaf_ttl_of_a_secondary() {
     });
 
     let [first, second] =
-        [first, second].map(|report| OffsetDateTime::parse(&text(&report, "CertificatesExpireAt"), &Rfc3339).unwrap());
+        [first, second].map(|report| OffsetDateTime::parse(text(&report["CertificatesExpireAt"]), &Rfc3339).unwrap());
     assert!(second - first >= Duration::from_hours(2400 - 72), "{first} {second}");
 }
 

@@ -4,7 +4,7 @@
 use std::{net::SocketAddr, process::Command};
 
 use carrack_tests::{
-    cluster::Cluster, leaf::LeafFiles, openssl::openssl, ports::free_address, proxy::Proxy, server::Server, wait,
+    cluster::Cluster, leaf::LeafFiles, openssl::openssl, ports::free_address, proxy::Proxy, roots, server::Server, wait,
 };
 use serde_json::Value;
 
@@ -57,8 +57,7 @@ impl Verifiers {
         LeafFiles::generate(cluster, "forgotten", self.mesh.directory.path());
         rotate(cluster);
 
-        let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
-        let root = roots["ActiveRootID"].as_str().expect("no root is active").to_owned();
+        let root = roots::active_id(cluster);
         let out = self.mesh.directory.path().join("stolen").display().to_string();
         let (identity, issuer) = wait::until("a certificate under the second root", || {
             server.carrack(token, &["leaf", "get", "stolen", "--out", &out]).output_or_reason()?;

@@ -13,7 +13,7 @@ fn create_auth_method(cluster: &Cluster) -> String {
     method["MaxTokenTTL"] = json!("1h");
     let rule = json!({ "AuthMethod": "platform", "BindType": "service", "BindName": "${value.name}" });
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
         let response = client.send("PUT", path, Some(&body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);

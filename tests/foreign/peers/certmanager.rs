@@ -3,7 +3,7 @@
 
 mod deployment;
 
-use carrack_tests::wait;
+use carrack_tests::{roots, wait};
 use serde_json::json;
 
 use self::deployment::{Deployment, Prerequisites, write_file};
@@ -128,10 +128,7 @@ fn wait_for_revision(deployment: &Deployment, name: &str, expected: u64) {
 }
 
 fn save_active_root(deployment: &Deployment) {
-    let bundle = deployment.cluster.carrack(&["ca", "roots", "--format", "json"]).expect_json();
-    let active = bundle["Roots"].as_array().into_iter().flatten().find(|root| root["Active"] == true);
-
-    write_file("active.pem", active.and_then(|root| root["RootCert"].as_str()).expect("no root is active"));
+    write_file("active.pem", &roots::active_pem(&deployment.cluster.client()));
 }
 
 /// Copies `tls.crt` or `ca.crt` from a `Certificate`'s Secret to a file of that name.

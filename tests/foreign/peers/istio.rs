@@ -6,7 +6,7 @@ mod pod;
 use std::{fs, net::SocketAddr};
 
 use carrack_tests::{
-    cluster::Cluster, kubernetes::Kubernetes, ports::free_address, server::Start, steady::SteadyLoad, wait,
+    cluster::Cluster, kubernetes::Kubernetes, ports::free_address, roots, server::Start, steady::SteadyLoad, wait,
 };
 use serde_json::json;
 
@@ -55,7 +55,7 @@ impl Datacenter {
         let host = kubernetes.address.to_string();
         let config = json!({ "Host": host, "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
         let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         let created = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server did not respond");
         assert_eq!(created.status, 200, "{}", created.body);
 
@@ -163,8 +163,7 @@ fn a_sidecar_rejects_a_revoked_root_after_its_renewal() {
         api.start(&datacenter, &[]);
         api.wait_for_mtls();
 
-        let roots = datacenter.cluster.carrack(&["ca", "roots", "--format", "json"]).expect_json();
-        let root = roots["ActiveRootID"].as_str().expect("no root is active");
+        let root = &roots::active_id(&datacenter.cluster);
         datacenter.run(&["ca", "rotate", "--watch"]);
         datacenter.run(&["ca", "revoke", "--root", root, "--force"]);
 

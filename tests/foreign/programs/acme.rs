@@ -7,7 +7,7 @@ use carrack_tests::{
     command::Carrack,
     foreign::Python,
     ports::{free_address, free_offset},
-    program,
+    program, roots,
     server::Start,
     wait,
 };
@@ -141,7 +141,7 @@ impl Clients {
 
     /// Waits until a client has a certificate other than `former` that verifies, and returns its serial.
     fn wait_for_new(&self, cluster: &Cluster, client: &str, former: &str) -> String {
-        self.shell.write("roots.pem", &cluster.carrack(&["ca", "roots", "--pem"]).expect_output());
+        self.shell.write("roots.pem", &roots::bundle_pem(cluster));
         let served = |address| format!("openssl s_client -showcerts -connect {address} -servername {client}.internal");
         let read = match client {
             "certbot" => "cat certbot/live/certbot.internal/fullchain.pem".into(),
@@ -189,11 +189,9 @@ fn four_clients_renew_after_a_leader_kill_and_two_after_a_rotation() {
     killed.start(Start::Again);
     cluster.servers.push(killed);
 
-    let roots =
-        |cluster: &Cluster| cluster.carrack(&["ca", "roots", "--format", "json"]).expect_json()["ActiveRootID"].clone();
-    let former_root = roots(&cluster);
+    let former_root = roots::active_id(&cluster);
     cluster.carrack(&["ca", "rotate"]).expect_output();
-    wait::until("the new root to be active", || wait::holds(roots(&cluster) != former_root, String::new));
+    wait::until("the new root to be active", || wait::holds(roots::active_id(&cluster) != former_root, String::new));
     clients.certbot(1, "").unwrap();
     clients.wait_for_new(&cluster, "certbot", &serials[0]);
     clients.wait_for_new(&cluster, "caddy", &serials[2]);

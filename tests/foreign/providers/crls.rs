@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use carrack_tests::{cluster::Cluster, openssl::expect_openssl, vault_server::VaultServer, wait};
+use carrack_tests::{cluster::Cluster, openssl::expect_openssl, roots, vault_server::VaultServer, wait};
 
 use super::{Hsm, openbao, softhsm, vault};
 use crate::{crls::lint, programs::host::Host};
@@ -86,19 +86,19 @@ fn wait_for_crl_file(host: &Host) {
 }
 
 fn change_provider(cluster: &Cluster, command: &[&str]) {
-    let active = || cluster.any().client().read("/v1/connect/ca/roots").map(|roots| roots["ActiveRootID"].clone());
-    let old = wait::until("the roots", active);
+    let old = roots::active_id(cluster);
     cluster.carrack(command).expect_output();
-    wait::until("a new active root", || wait::holds(active()? != old, || cluster.carrack(&["ca", "status"]).output));
+    wait::until("a new active root", || {
+        wait::holds(roots::active_id(cluster) != old, || cluster.carrack(&["ca", "status"]).output)
+    });
 }
 
 fn withdraw_active_issuer(cluster: &Cluster) {
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
+    let root = roots::active_id(cluster);
     let status = cluster.any().status(&cluster.token).expect("failed to read the status");
 
     let mut issuers = status["Ca"]["Issuers"].as_array().into_iter().flatten();
-    let issuer =
-        issuers.find(|issuer| issuer["RootId"] == roots["ActiveRootID"]).and_then(|issuer| issuer["Id"].as_str());
+    let issuer = issuers.find(|issuer| issuer["RootId"] == root).and_then(|issuer| issuer["Id"].as_str());
     cluster
         .carrack(&["ca", "withdraw", "--issuer", issuer.expect("the root has no issuer"), "--force"])
         .expect_output();

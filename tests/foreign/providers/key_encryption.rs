@@ -4,10 +4,9 @@ use std::{fs, path::Path, process::Command};
 
 use carrack_tests::{
     cluster::Cluster,
-    key_encryption::{
-        assert_no_key, expect_refused_start, migrate_under_load, plaintext_keys, set_wrapping_keys, wait_for_problem,
-    },
+    key_encryption::{assert_no_key, expect_refused_start, migrate_under_load, plaintext_keys, set_wrapping_keys},
     server::{Server, Start},
+    status::{wait_for_problem, wait_for_problem_on, wait_until_resolved, wait_until_resolved_on},
     vault_server::VaultServer,
     wait,
 };
@@ -98,12 +97,12 @@ fn three_servers_move_their_wrapping_key_from_openbao_to_an_hsm_under_load() {
     bao.pause();
     cluster.server("c").kill();
     start_waiting(cluster.server("c"), "cannot reach Vault");
-    wait_for_problem(cluster.any(), &cluster.token, UNAVAILABLE, Some("on server b, a restart would fail"));
+    wait_for_problem(&cluster, UNAVAILABLE, "on server b, a restart would fail");
     cluster.time_until_issuing("web");
 
     bao.resume();
     cluster.server("c").wait_until_ready();
-    wait_for_problem(cluster.any(), &cluster.token, UNAVAILABLE, None);
+    wait_until_resolved(&cluster, UNAVAILABLE);
 
     cluster.kill_all();
     for server in &mut cluster.servers {
@@ -178,7 +177,7 @@ fn a_server_logs_in_to_vault_and_moves_to_a_new_version_of_its_transit_key() {
 
     post(&vault, "transit/keys/carrack/rotate", &json!({}));
     post(&vault, "transit/keys/carrack/config", &json!({ "min_decryption_version": 3 }));
-    wait_for_problem(cluster.any(), &cluster.token, UNAVAILABLE, Some("lower its min_decryption_version"));
+    wait_for_problem(&cluster, UNAVAILABLE, "lower its min_decryption_version");
     assert!(cluster.server("a").stop().success());
     start_waiting(cluster.server("a"), "too old");
 
@@ -203,10 +202,10 @@ fn an_hsm_key_that_needs_no_pin_is_reported_until_the_documented_key_replaces_it
     let mut cluster = Cluster::builder(2).program(&hsm.program).form();
 
     restart_with_keys(cluster.server("b"), &in_hsm("public"), None);
-    wait_for_problem(&cluster.servers[0], &cluster.token, EXPOSED, Some("on server b, the key `public`"));
+    wait_for_problem_on(&cluster.servers[0], &cluster.token, EXPOSED, "on server b, the key `public`");
 
     restart_with_keys(cluster.server("b"), &in_hsm("documented"), Some(&in_hsm("public")));
-    wait_for_problem(&cluster.servers[1], &cluster.token, EXPOSED, None);
+    wait_until_resolved_on(&cluster.servers[1], &cluster.token, EXPOSED);
 }
 
 #[test]
@@ -229,17 +228,17 @@ fn a_rejected_password_and_tokens_that_cannot_be_revoked_are_reported() {
 
         write(&directory, "password", "valid");
         cluster.server("a").wait_until_ready();
-        wait_for_problem(cluster.any(), &cluster.token, EXPOSED, None);
+        wait_until_resolved(&cluster, EXPOSED);
 
         vault.allow("carrack", r#"path "transit/+/carrack" { capabilities = ["update"] }"#);
         restart_with_keys(cluster.server("a"), &key, None);
-        wait_for_problem(cluster.any(), &cluster.token, EXPOSED, Some("auth/token/revoke-self"));
+        wait_for_problem(&cluster, EXPOSED, "auth/token/revoke-self");
 
         // Neither kind of token remains in Vault.
         for settings in [json!({ "token_num_uses": 1 }), json!({ "token_num_uses": 0, "token_type": "batch" })] {
             post(&vault, "auth/userpass/users/ca", &settings);
             restart_with_keys(cluster.server("a"), &key, None);
-            wait_for_problem(cluster.any(), &cluster.token, EXPOSED, None);
+            wait_until_resolved(&cluster, EXPOSED);
         }
     }
 }

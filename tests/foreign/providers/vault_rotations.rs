@@ -246,7 +246,7 @@ impl Setup {
     }
 
     fn read(&self, path: &str) -> Value {
-        wait::until(path, || self.cluster.any().client().with_token(&self.cluster.token).read(path))
+        wait::until(path, || self.cluster.client().read(path))
     }
 
     fn run(&self, arguments: &[&str]) -> String {

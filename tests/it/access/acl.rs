@@ -126,7 +126,7 @@ impl<'a> Fixture<'a> {
 
     /// Counts the issuance log records that the token with this accessor authorized.
     fn issuances_of(&self, accessor: &str) -> usize {
-        let client = self.cluster.any().client().with_token(&self.cluster.token);
+        let client = self.cluster.client();
         let page = client.read("/v1/carrack/issuance").expect("failed to read the issuance log");
         let records = page["Records"].as_array().expect("the issuance log page has no list of records");
         records.iter().filter(|record| text(record, "Grant").contains(accessor)).count()

@@ -9,12 +9,13 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     grpc::channel_to,
-    http::{Http, HttpResponse, runtime},
+    http::{Http, HttpResponse, put, runtime},
+    json::text,
     leaf::{expect_leaf, leaf_path},
     platform::Platform,
     rapid_reset::{self, ENHANCE_YOUR_CALM},
     server::{Server, Start},
-    tls, wait,
+    tls, tokens, wait,
     wan::Wan,
 };
 use http_body_util::{BodyExt, Full};
@@ -32,27 +33,16 @@ fn send(client: &Http, method: &str, path: &str, body: Option<&Value>) -> HttpRe
     client.send(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
 }
 
-#[track_caller]
-fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
-    let response = send(&cluster.any().client().with_token(&cluster.token), "PUT", path, Some(body));
-    assert_eq!(response.status, 200, "{path}: {}", response.body);
-    response.json()
-}
-
-fn text<'a>(record: &'a Value, field: &str) -> &'a str {
-    record[field].as_str().unwrap_or_else(|| panic!("no {field} in {record}"))
-}
-
 /// CVE-2021-41803 (Consul): names were used in JWT claim checks without validation. In carrack, claims determine which
 /// binding rule matches and which identity it grants.
 #[test]
 fn malformed_claims_bind_no_service_or_node_identity() {
     let cluster = Cluster::form(1);
     let platform = Platform::new();
-    put(&cluster, "/v1/acl/auth-method", &platform.method("platform", &["name", "team"]));
+    put(&cluster.client(), "/v1/acl/auth-method", &platform.method("platform", &["name", "team"]));
     for kind in ["service", "node"] {
         let rule = json!({ "AuthMethod": "platform", "BindType": kind, "BindName": "${value.name}", "Selector": "value.team == shop" });
-        put(&cluster, "/v1/acl/binding-rule", &rule);
+        put(&cluster.client(), "/v1/acl/binding-rule", &rule);
     }
 
     let client = cluster.any().client();
@@ -93,7 +83,7 @@ fn malformed_claims_bind_no_service_or_node_identity() {
         assert_eq!(login(path, "web", "shop").status, 200, "{path}");
     }
 
-    let tokens = cluster.any().client().with_token(&cluster.token).read("/v1/acl/tokens?authmethod=platform");
+    let tokens = cluster.client().read("/v1/acl/tokens?authmethod=platform");
     assert_eq!(
         tokens.expect("failed to list the tokens").as_array().map(Vec::len),
         Some(1),
@@ -110,18 +100,18 @@ fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let rules =
         |service: &str| json!({ "Name": "team", "Rules": format!("service \"{service}\" {{ policy = \"write\" }}") });
-    let policy = put(&primary, "/v1/acl/policy", &rules("web"));
+    let policy = put(&primary.client(), "/v1/acl/policy", &rules("web")).json();
     // Tokens replicate in creation order. Create the local token first, so that if it wrongly replicated, it would
     // reach the secondary before the global token that the test waits for.
     let local =
-        put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }], "Local": true }));
-    let token = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "team" }] }));
-    secondary.wait_until_known(text(&token, "SecretID"));
+        tokens::create(&primary.client(), &json!({ "Policies": [{ "Name": "global-management" }], "Local": true }));
+    let token = tokens::create(&primary.client(), &json!({ "Policies": [{ "Name": "team" }] }));
+    secondary.wait_until_known(tokens::secret(&token));
 
     let secondary_client = secondary.any().client();
     let own = "/v1/acl/token/self";
     for (client, status) in [(primary.any().client(), 200), (secondary_client.clone(), 403)] {
-        let response = send(&client.with_token(text(&local, "SecretID")), "GET", own, None);
+        let response = send(&client.with_token(tokens::secret(&local)), "GET", own, None);
         assert_eq!(response.status, status, "unexpected HTTP status for a local token: {}", response.body);
     }
     for marker in ["<hidden>", "<HIDDEN>", "00000000-0000-0000-0000-000000000000"] {
@@ -129,7 +119,7 @@ fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
         assert_eq!((response.status, &*response.body), (403, "ACL not found"), "{marker}");
     }
 
-    let team = secondary_client.with_token(text(&token, "SecretID"));
+    let team = secondary_client.with_token(tokens::secret(&token));
     let expect = |allowed: &str, denied: &str| {
         wait::until(&format!("the rules for {allowed} in the secondary"), || {
             let [allowed, denied] = [allowed, denied].map(|service| send(&team, "GET", &leaf_path(service), None));
@@ -138,7 +128,7 @@ fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
         });
     };
     expect("web", "api");
-    put(&primary, &format!("/v1/acl/policy/{}", text(&policy, "ID")), &rules("api"));
+    put(&primary.client(), &format!("/v1/acl/policy/{}", text(&policy["ID"])), &rules("api"));
     expect("api", "web");
 }
 
@@ -155,7 +145,7 @@ fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() 
         .map(|(cluster, directory)| Agent::join(cluster, "n1", directory.path()));
     let [own, other] =
         [&primary_agent, &secondary_agent].map(|agent| expect_leaf(&agent.client().with_token(&primary.token), "web"));
-    put(&primary, "/v1/connect/intentions/exact?source=web&destination=db", &json!({ "Action": "allow" }));
+    put(&primary.client(), "/v1/connect/intentions/exact?source=web&destination=db", &json!({ "Action": "allow" }));
 
     secondary.carrack(&["agent", "remove", "n1"]).expect_output();
     let refused = secondary_agent.client().with_token(&secondary.token);
@@ -164,7 +154,7 @@ fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() 
         wait::holds(response.status == 503, || response.body.clone())
     });
 
-    secondary.carrack(&["leaf", "revoke", text(&other, "SerialNumber")]).expect_output();
+    secondary.carrack(&["leaf", "revoke", text(&other["SerialNumber"])]).expect_output();
     let is_allowed = |server: &Server, leaf: &Value| {
         let request =
             json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": leaf["SerialNumber"] });

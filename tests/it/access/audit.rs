@@ -16,7 +16,8 @@ use carrack_tests::{
     http::{put, request_id},
     platform::Platform,
     server::{Server, Start},
-    wait,
+    status::{wait_for_problem, wait_until_resolved},
+    tokens, wait,
     wan::Wan,
 };
 use serde_json::json;
@@ -42,7 +43,7 @@ fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
 
     let login = json!({ "AuthMethod": "sso", "BearerToken": platform.token(json!({ "sub": "alice" })) });
     let alice = anonymous.send("POST", "/v1/acl/login", Some(&login)).expect("the HTTP request failed").json();
-    let client = anonymous.with_token(alice["SecretID"].as_str().expect("the token has no SecretID"));
+    let client = anonymous.with_token(tokens::secret(&alice));
     let path = "/v1/connect/intentions/exact?source=*&destination=*";
     put(&client, path, &json!({ "Action": "deny" }));
     let response = put(&client, path, &json!({ "Action": "allow" }));
@@ -119,16 +120,15 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
         assert_eq!(request_id(&agent.client().send("GET", path, None).expect("the HTTP request failed")).len(), 24);
     }
 
-    let auditor = put(&client, "/v1/acl/token", &json!({ "Policies": [{ "Name": "p" }] })).json();
-    let listed =
-        agent.command(auditor["SecretID"].as_str().expect("the token has no SecretID"), &["audit", "list"]).run();
+    let auditor = tokens::create(&client, &json!({ "Policies": [{ "Name": "p" }] }));
+    let listed = agent.command(tokens::secret(&auditor), &["audit", "list"]).run();
     assert!(listed.expect_output().contains("agent-token.create"));
 }
 
 #[test]
 fn verify_names_the_record_in_which_one_byte_was_changed() {
     let mut cluster = Cluster::builder(1).flags(&["--audit-size-max", "1MiB"]).form();
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     // Make enough changes to fill several audit log files.
     for number in 0..300 {
         put(&client, "/v1/acl/policy", &json!({ "Name": format!("policy-{number}") }));
@@ -198,7 +198,7 @@ fn a_flood_of_denials_is_aggregated_and_displaces_no_change() {
 fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_change() {
     for (on_failure, status) in [("continue", 200), ("block", 503)] {
         let cluster = Cluster::builder(1).flags(&["--audit-on-failure", on_failure]).form();
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         let audit = cluster.any().data_directory().join("audit");
         let request =
             |method, path: &str| client.send(method, path, Some(&json!({ "Name": "p" })).filter(|_| method == "PUT"));
@@ -212,11 +212,7 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
         let saved = cluster.carrack(&["snapshot", "save", &audit.with_extension("backup").display().to_string()]);
         assert_eq!(saved.code == Some(0), status == 200, "{}", saved.errors);
 
-        let has_problem = |expected: bool| {
-            let problems = cluster.any().status(&cluster.token)?["ProblemDetails"].to_string();
-            wait::holds(problems.contains("audit_failing") == expected, || problems.clone())
-        };
-        wait::until("the status to report audit_failing", || has_problem(true));
+        wait_for_problem(&cluster, "audit_failing", "");
 
         fs::remove_file(&audit).expect("failed to remove the file that blocks the audit directory");
         // The server may recreate the audit directory at any moment, so move the old files into it one by one.
@@ -226,7 +222,7 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
         {
             fs::rename(entry.path(), audit.join(entry.file_name())).expect("failed to move an audit log file back");
         }
-        wait::until("audit_failing to clear", || has_problem(false));
+        wait_until_resolved(&cluster, "audit_failing");
         if status == 503 {
             assert_eq!(request("PUT", "/v1/acl/policy").expect("the HTTP request failed").status, 200);
         }

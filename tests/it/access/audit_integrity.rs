@@ -8,7 +8,7 @@ use carrack_tests::{
     command::Carrack,
     http::{Http, put, request_id},
     server::Start,
-    tokens::team_administrator,
+    tokens::{self, team_administrator},
     wait,
 };
 use flate2::{Compression, write::GzEncoder};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 #[test]
 fn delegated_writes_displace_no_operator_record_and_status_reports_the_overflow() {
     let mut cluster = Cluster::builder(1).flags(&["--audit-size-max", "1MiB"]).form();
-    let team = team_administrator(&cluster.any().client().with_token(&cluster.token));
+    let team = team_administrator(&cluster.client());
     let is_reported = |cluster: &Cluster| cluster.carrack(&["status", "--quiet"]).output.contains("[audit_overflow]");
     assert!(!is_reported(&cluster));
 
@@ -43,14 +43,14 @@ fn delegated_writes_displace_no_operator_record_and_status_reports_the_overflow(
 #[test]
 fn a_reused_accessor_is_shown_with_its_namespace_and_creation_index() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let team = team_administrator(&operator);
     let accessor = "11111111-2222-4333-8444-555555555555";
 
     let actors = [(&operator, "global-management"), (&team, "admin")].map(|(creator, policy)| {
         let token = json!({ "AccessorID": accessor, "Description": "alice", "Policies": [{ "Name": policy }] });
-        let token = put(creator, "/v1/acl/token", &token).json();
-        let client = operator.with_token(token["SecretID"].as_str().unwrap());
+        let token = tokens::create(creator, &token);
+        let client = operator.with_token(tokens::secret(&token));
         let written = put(&client, "/v1/acl/policy", &json!({ "Name": "p" }));
         assert_eq!(creator.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).unwrap().status, 200);
         let record = one(&cluster, &["--request-id", request_id(&written)]);
@@ -66,7 +66,7 @@ fn a_reused_accessor_is_shown_with_its_namespace_and_creation_index() {
 #[test]
 fn only_a_change_is_a_success_and_a_hidden_object_is_a_denial() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let team = team_administrator(&operator);
     let outcome = |client: &Http, method: &str, path: &str, body: Option<&Value>| {
         let response = client.send(method, path, body).unwrap();

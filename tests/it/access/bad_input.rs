@@ -13,6 +13,7 @@ use carrack_tests::{
     csr::{CsrKey, San, pem},
     http::{Http, HttpResponse},
     server::Server,
+    tokens,
 };
 use serde_json::{Value, json};
 
@@ -33,7 +34,7 @@ impl Target {
         let cluster = Cluster::form(1);
         let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
         let trust_domain = status["TrustDomain"].as_str().expect("the status has no trust domain").to_owned();
-        let leaf = cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
+        let leaf = cluster.client().read("/v1/agent/connect/ca/leaf/web");
         let leaf = leaf.expect("failed to obtain a leaf certificate");
 
         let mut target = Self { cluster, trust_domain, leaf, before: Value::Null };
@@ -56,10 +57,7 @@ impl Target {
 
     /// Creates a token with one service identity.
     fn token_of(&self, service: &str) -> Value {
-        let body = json!({ "ServiceIdentities": [{ "ServiceName": service }] });
-        let created = self.management().send("PUT", "/v1/acl/token", Some(&body)).expect("the HTTP request failed");
-        assert_eq!(created.status, 200, "{}", created.body);
-        created.json()
+        tokens::create_for_service(&self.management(), service)
     }
 
     fn issue(&self) {

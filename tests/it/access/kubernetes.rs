@@ -10,7 +10,7 @@ use carrack_tests::{
     http::HttpResponse,
     kubernetes::{Fault, Kubernetes},
     server::Server,
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 
@@ -130,7 +130,7 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     // account.
     let created = login(cluster.any(), &kubernetes.token("shop", "web", &["carrack"])).json();
     let old = kubernetes.token("shop", "web", &["carrack"]);
-    let secret = created["SecretID"].as_str().expect("the login response has no SecretID").to_owned();
+    let secret = tokens::secret(&created).to_owned();
     let read_token = || cluster.any().client().with_token(&secret).send("GET", "/v1/acl/token/self", None);
     let leader = cluster.leader();
     let leader =
@@ -165,7 +165,7 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
 fn each_error_names_the_token_or_the_kubernetes_failure() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let put = |token: &str, more: &Value| {
         let mut config =
             json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": token });
@@ -273,7 +273,7 @@ fn each_error_names_the_token_or_the_kubernetes_failure() {
 fn same_named_accounts_in_two_namespaces_are_different_services() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let put = |path: &str, body: &Value| {
         let response = client.send("PUT", path, Some(body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
@@ -296,10 +296,7 @@ fn same_named_accounts_in_two_namespaces_are_different_services() {
         kubernetes.create_account(kubernetes_namespace, "web");
         let created = login(cluster.any(), &kubernetes.token(kubernetes_namespace, "web", &[])).json();
         assert_eq!(created["Namespace"], json!(namespace), "{created}");
-        let pod_client = cluster
-            .any()
-            .client()
-            .with_token(created["SecretID"].as_str().expect("the login response has no SecretID"));
+        let pod_client = cluster.any().client().with_token(tokens::secret(&created));
         let leaf = pod_client
             .read("/v1/agent/connect/ca/leaf/web")
             .expect("failed to get a leaf for web with the login token");
@@ -315,12 +312,9 @@ fn same_named_accounts_in_two_namespaces_are_different_services() {
 /// hidden keeps the stored token.
 #[track_caller]
 fn check_reviewer_token_is_hidden(cluster: &Cluster, reviewer: &str) {
-    let client = cluster.any().client().with_token(&cluster.token);
-    let policy = json!({ "Name": "reader", "Rules": "acl = \"read\"" });
-    assert_eq!(client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server did not respond").status, 200);
-    let created = client.send("PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "reader" }] })));
-    let created = created.expect("the server did not respond").json();
-    let reader = cluster.any().client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
+    let client = cluster.client();
+    let created = tokens::create_with_rules(&client, "reader", r#"acl = "read""#);
+    let reader = cluster.any().client().with_token(tokens::secret(&created));
 
     let path = "/v1/acl/auth-method/k8s";
     let mut hidden = reader.read(path).expect("failed to read the auth method");
@@ -352,7 +346,7 @@ fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
     let token_file = directory.path().join("token");
     fs::write(&token_file, kubernetes.token("shop", "web", &[])).expect("failed to write the file");
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     for (path, body) in [
@@ -408,7 +402,7 @@ fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
 fn the_server_ca_is_published_to_a_config_map_and_updated_on_rotation() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let put = |namespaces: &Value| {
         let config = json!({
             "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer,

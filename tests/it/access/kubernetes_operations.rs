@@ -44,13 +44,13 @@ impl Setup {
 
     #[track_caller]
     fn put(&self, path: &str, body: &Value) {
-        let client = self.cluster.any().client().with_token(&self.cluster.token);
+        let client = self.cluster.client();
         let response = client.send("PUT", path, Some(body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
     }
 
     fn read(&self, path: &str) -> Value {
-        self.cluster.any().client().with_token(&self.cluster.token).read(path).expect("the GET request failed")
+        self.cluster.client().read(path).expect("the GET request failed")
     }
 
     fn problems(&self) -> String {

@@ -10,6 +10,7 @@ mod requests;
 use carrack_tests::{
     cluster::Cluster,
     http::{Http, HttpResponse, put},
+    json::text,
     oidc::{Behavior, CLI_REDIRECT_URI, MockProvider, patched, query_parameters},
     wait,
 };
@@ -39,7 +40,7 @@ impl Fixture {
     }
 
     fn admin(&self) -> Http {
-        self.cluster.any().client().with_token(&self.cluster.token)
+        self.cluster.client()
     }
 
     /// Returns the provider's auth method, with a patch for its `Config`.
@@ -131,11 +132,6 @@ fn post(client: &Http, path: &str, body: &Value) -> HttpResponse {
         let response = client.send("POST", path, Some(body)).expect("the HTTP request failed");
         if response.status == 429 { Err(response.body) } else { Ok(response) }
     })
-}
-
-#[track_caller]
-fn text(value: &Value) -> &str {
-    value.as_str().expect("the value is not a string")
 }
 
 #[track_caller]

@@ -201,7 +201,7 @@ fn create_tokens(cluster: &Cluster, needles: &mut Needles) -> String {
 
 /// Sends secrets in paths, queries and fields that expect other values, as a user might paste them by mistake.
 fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let secret = "6f9619ff-8b86-4d01-b42d-00cf4fc964ff";
     needles.add_uuid("a misplaced secret", secret);
 
@@ -250,7 +250,7 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
 
 /// Returns a CSR for `service`, and a server-generated private key from the leaf endpoint.
 fn key_and_request(cluster: &Cluster, service: &str) -> (Vec<u8>, String) {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let leaf =
         client.read(&format!("/v1/agent/connect/ca/leaf/{service}")).expect("failed to issue a leaf certificate");
     let key = leaf["PrivateKeyPEM"].as_str().expect("the leaf response has no private key").to_owned();
@@ -282,7 +282,7 @@ fn issue(cluster: &Cluster, needles: &mut Needles) {
     }
 
     let (csr, _) = key_and_request(cluster, "own");
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let signed =
         client.send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) }))).expect("the server did not respond");
     assert_eq!(signed.status, 200, "{}", signed.body);
@@ -309,7 +309,7 @@ fn wait_for_snapshots(cluster: &Cluster) {
 
 /// Checks the endpoint that leaked the private key in CVE-2020-28053.
 fn assert_the_configuration_has_no_key(cluster: &Cluster) {
-    let read = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration");
+    let read = cluster.client().read("/v1/connect/ca/configuration");
     let read = read.expect("failed to read the CA configuration");
     assert!(read["Config"].is_object(), "{read}");
     assert_eq!((&read["Config"]["PrivateKey"], &read["Config"]["RootCert"]), (&Value::Null, &Value::Null));
@@ -446,7 +446,7 @@ fn send_sign_in_secrets(cluster: &Cluster, needles: &mut Needles) {
     needles.add_text("the code, state or client nonce of a sign-in", sign_in_secret);
 
     // The server itself stands in for a provider that cannot be used.
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let method = json!({ "Name": "sso", "Type": "oidc", "Config": {
         "OIDCDiscoveryURL": format!("http://{}/provider", cluster.any().http), "OIDCClientID": "carrack",
         "OIDCClientSecret": client_secret, "AllowDeviceFlow": true,

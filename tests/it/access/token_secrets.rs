@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-use carrack_tests::{cluster::Cluster, server::Start, wait};
+use carrack_tests::{cluster::Cluster, server::Start, tokens, wait};
 
 #[test]
 fn a_server_that_joins_later_can_read_a_secret_and_audits_the_read() {
     let mut cluster = Cluster::form(1);
     cluster.carrack(&["acl", "token-secrets", "enable"]).expect_output();
-    let token = cluster.carrack(&["acl", "token", "create", "--format", "json"]).expect_json();
+    let token = tokens::create_with_cli(&cluster, &[]);
     let [accessor, secret] = ["AccessorID", "SecretID"].map(|field| token[field].as_str().unwrap());
     let management = cluster.token.clone();
 

@@ -11,9 +11,9 @@ use std::process::Command;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::{Http, HttpResponse, put},
+    http::{Http, HttpResponse, get, put},
     server::Server,
-    tokens::team_administrator,
+    tokens::{self, team_administrator},
     wait,
 };
 use serde_json::{Value, json};
@@ -22,11 +22,6 @@ const VIEWS: [&str; 8] = ["", "trust", "rotation", "certificates", "agents", "in
 
 fn from_own_page(server: &Server) -> Http {
     server.client().with_header("origin", &format!("http://{}", server.http))
-}
-
-#[track_caller]
-fn get(client: &Http, path: &str) -> HttpResponse {
-    client.send("GET", path, None).expect("the server did not respond")
 }
 
 #[track_caller]
@@ -53,8 +48,8 @@ fn csrf_token(client: &Http) -> String {
 }
 
 fn create_token(cluster: &Cluster, flags: &[&str]) -> Value {
-    let token = cluster.carrack(&[&["acl", "token", "create", "--format", "json"], flags].concat()).expect_json();
-    cluster.wait_until_known(token["SecretID"].as_str().expect("the token has no SecretID"));
+    let token = tokens::create_with_cli(cluster, flags);
+    cluster.wait_until_known(tokens::secret(&token));
     token
 }
 
@@ -142,8 +137,7 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     );
 
     let service = create_token(&cluster, &["--service-identity", "web"]);
-    let limited = from_own_page(server)
-        .with_header("cookie", &sign_in(server, service["SecretID"].as_str().expect("the token has no SecretID")));
+    let limited = from_own_page(server).with_header("cookie", &sign_in(server, tokens::secret(&service)));
     assert_eq!(post(&limited, halt, &format!("csrf={}", csrf_token(&limited))).status, 403);
     assert_eq!(
         VIEWS.map(|view| get(&limited, &format!("/ui/{view}")).status),
@@ -185,7 +179,7 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
 #[test]
 fn a_namespace_administrator_gets_only_usable_links_and_names_in_its_namespace() {
     let cluster = Cluster::form(1);
-    let team = team_administrator(&cluster.any().client().with_token(&cluster.token));
+    let team = team_administrator(&cluster.client());
     let client = from_own_page(cluster.any()).with_header("cookie", &sign_in(cluster.any(), team.token().unwrap()));
 
     let form = format!("csrf={}&effect=allow&source=web&destination=db", csrf_token(&client));

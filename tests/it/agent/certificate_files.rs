@@ -8,7 +8,9 @@ mod revocation_expiry;
 
 use std::{fs, path::Path};
 
-use carrack_tests::{agent::Agent, cluster::Cluster, openssl::expect_openssl, renewal::Renewal, wait};
+use carrack_tests::{
+    agent::Agent, cluster::Cluster, json::text, openssl::expect_openssl, renewal::Renewal, tokens, wait,
+};
 use serde_json::Value;
 
 const FILES: [&str; 5] = ["chain.pem", "roots.pem", "web.combined.pem", "web.key", "web.pem"];
@@ -41,7 +43,7 @@ fn rotate(cluster: &Cluster) {
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     let id = rotated["ID"].as_u64().expect("the rotation has no ID");
     wait::until("the rotation to finish", || {
-        let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
+        let status = cluster.client().read("/v1/carrack/ca?stale")?;
         let is_finished = status["Rotation"].is_null() && status["LastRotation"]["ID"] == id;
         wait::holds(is_finished, || status["Rotation"].to_string())
     });
@@ -211,12 +213,9 @@ fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
         server.carrack(token, &["leaf", "get", service, "--out", &out, "--format", "json"]).expect_json()
     };
 
-    let created =
-        server.carrack(&cluster.token, &["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
-    let token = created.expect_json();
-    let text = |value: &Value| value.as_str().expect("expected a JSON string").to_owned();
-    let secret = text(&token["SecretID"]);
-    let accessor = text(&token["AccessorID"]);
+    let token = tokens::create_with_cli(&cluster, &["--service-identity", "web"]);
+    let secret = tokens::secret(&token).to_owned();
+    let accessor = text(&token["AccessorID"]).to_owned();
     let by_token = leaf(&secret, "web", 1);
     let by_management = [leaf(&cluster.token, "web", 2), leaf(&cluster.token, "web", 3)];
     let other = leaf(&cluster.token, "api", 1);
@@ -228,16 +227,16 @@ fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
             .as_array()
             .expect("the response has no Revoked list")
             .iter()
-            .map(|leaf| text(&leaf["SerialNumber"]))
+            .map(|leaf| text(&leaf["SerialNumber"]).to_owned())
             .collect()
     };
 
     assert_eq!(revoked(&["--accessor", &accessor]), [text(&by_token["SerialNumber"])]);
     let all = [&by_token, &by_management[0], &by_management[1]].map(|leaf| text(&leaf["SerialNumber"]));
-    assert_eq!(revoked(&["--spiffe-id", &text(&by_token["SpiffeID"]), "--reason", "lost"]), all);
+    assert_eq!(revoked(&["--spiffe-id", text(&by_token["SpiffeID"]), "--reason", "lost"]), all);
     let listed = server.carrack(&cluster.token, &["leaf", "revoked", "--format", "json"]).expect_json().to_string();
     assert!(
-        all.iter().all(|serial| listed.contains(serial)) && !listed.contains(&text(&other["SerialNumber"])),
+        all.iter().all(|serial| listed.contains(serial)) && !listed.contains(text(&other["SerialNumber"])),
         "{listed}"
     );
 

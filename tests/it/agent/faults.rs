@@ -5,7 +5,7 @@ use carrack_base::open_files::OpenFileLimit;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::{Http, HttpResponse},
+    http::{Http, get},
     leaf::leaf_path,
     rapid_reset::{self, ENHANCE_YOUR_CALM},
     raw::{self, Raw},
@@ -18,10 +18,6 @@ use tempfile::TempDir;
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 /// Three times the connection limit for one remote client.
 const CONNECTIONS: usize = 600;
-
-fn get(client: &Http, path: &str) -> HttpResponse {
-    client.send("GET", path, None).expect("the HTTP request failed")
-}
 
 /// Requests a leaf and returns its serial number.
 fn serial(client: &Http, service: &str) -> Value {

@@ -1,7 +1,7 @@
 //! Consul's tools send every request to the local agent. The agent forwards the requests that it cannot handle to a
 //! server, with the caller's token.
 
-use carrack_tests::{agent::Agent, cluster::Cluster, command::Carrack, http::Http, raw, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, command::Carrack, http::Http, raw, tokens, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ fn an_agent_forwards_requests_that_it_cannot_handle() {
     let rules = format!("service \"web\" {{ policy = \"write\" }}\n{}", "# a long comment\n".repeat(3000));
     send(&client, "PUT", "/v1/acl/policy", Some(&json!({ "Name": "web", "Rules": rules })), 200);
     let created = send(&client, "PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "web" }] })), 200);
-    let own = agent.client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
+    let own = agent.client().with_token(tokens::secret(&created));
     assert_eq!(send(&own, "GET", "/v1/acl/token/self", None, 200)["AccessorID"], created["AccessorID"]);
     let refused = send(&own, "GET", "/v1/acl/tokens", None, 403);
     assert!(refused.to_string().contains("lacks permission 'acl:read'"), "expected an ACL error: {refused}");

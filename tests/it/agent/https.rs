@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use carrack_tests::{agent::Agent, cluster::Cluster, openssl::openssl, ports::free_address, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, openssl::openssl, ports::free_address, roots, wait};
 
 #[test]
 fn the_agent_serves_https_on_loopback_through_a_rotation_a_revocation_and_a_restart() {
@@ -19,7 +19,7 @@ fn the_agent_serves_https_on_loopback_through_a_rotation_a_revocation_and_a_rest
 
     let [roots, presented] =
         ["roots.pem", "presented.pem"].map(|name| directory.path().join(name).display().to_string());
-    let save_roots = || fs::write(&roots, cluster.carrack(&["ca", "roots", "--pem"]).expect_output()).unwrap();
+    let save_roots = || fs::write(&roots, roots::bundle_pem(&cluster)).unwrap();
     let token = format!("X-Consul-Token: {}", cluster.token);
     let request = |host: &str, path: &str| {
         let url = format!("https://{host}:{}{path}", https.port());

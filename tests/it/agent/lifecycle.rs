@@ -170,7 +170,7 @@ fn a_leaving_agent_ends_only_its_own_logins_and_certificates() {
         (agent, Proxy::start("web", &socket, &flags))
     });
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let expect_count = |path: &str, text: &str, count: usize| {
         wait::until(&format!("{count} times {text}"), || {
             let listed = client.read(path)?.to_string();

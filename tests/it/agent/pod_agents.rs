@@ -10,7 +10,7 @@ use carrack_tests::{
     grpc::{connect_agent, join_agent},
     http::{HttpResponse, runtime},
     kubernetes::Kubernetes,
-    wait,
+    status::wait_for_problem,
 };
 use futures::{Stream, StreamExt, stream};
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ impl Setup {
     }
 
     fn put(&self, path: &str, body: &Value) {
-        let client = self.cluster.any().client().with_token(&self.cluster.token);
+        let client = self.cluster.client();
         let response = client.send("PUT", path, Some(body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
     }
@@ -118,7 +118,7 @@ fn assert_foreign_traffic_is_ignored(setup: &Setup, pod: &mut AgentClient, host:
         runtime().block_on(agent.report(Traffic { seen: vec![flow] })).expect("the report was refused");
     }
 
-    let client = setup.cluster.any().client().with_token(&setup.cluster.token);
+    let client = setup.cluster.client();
     let activity = client.read("/v1/carrack/activity").expect("failed to read the activity");
     let denials = activity["DeniedConnections"].as_array().expect("the activity has no denials");
     assert_eq!(denials.iter().filter_map(Value::as_u64).sum::<u64>(), 1);
@@ -128,10 +128,7 @@ fn assert_status_names_pod(setup: &Setup, pod: &mut AgentClient) {
     let report = requests(vec![Payload::HasFileProblems(true)]);
     let _stream = runtime().block_on(pod.follow(report)).expect("the stream was refused");
 
-    wait::until("the status to name the pod", || {
-        let problems = setup.cluster.any().status(&setup.cluster.token)?["Problems"].to_string();
-        wait::holds(problems.contains("runs in the pod shop/web-1"), || problems)
-    });
+    wait_for_problem(&setup.cluster, "agent_files_failing", "runs in the pod shop/web-1");
 }
 
 async fn assert_shared_resources_are_limited(pod: &mut AgentClient) {

@@ -11,6 +11,7 @@ use carrack_tests::{
     cluster::Cluster,
     grpc::{connect_agent, join_agent},
     http::runtime,
+    tokens,
 };
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, task::block_in_place, time::timeout};
@@ -49,11 +50,7 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
     }
     put("/v1/acl/policy", json!({ "Name": "web", "Rules": r#"service "web" { policy = "write" }"# }));
     let token = put("/v1/acl/token", json!({ "Policies": [{ "Name": "web" }] }));
-    let secret: Uuid = token["SecretID"]
-        .as_str()
-        .expect("the token has no SecretID")
-        .parse()
-        .expect("the token's secret is not a UUID");
+    let secret: Uuid = tokens::secret(&token).parse().expect("the token's secret is not a UUID");
 
     let agent_token = put("/v1/carrack/agent-token", json!({ "NodeName": "host" }));
     let agent_token = agent_token["Token"]

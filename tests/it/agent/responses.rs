@@ -8,7 +8,7 @@ use carrack_tests::{
     http::{Http, get},
     leaf::{expect_leaf, leaf_path},
     roots::ROOTS,
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -35,7 +35,7 @@ impl Fixture {
     }
 
     fn server(&self) -> Http {
-        self.cluster.any().client().with_token(&self.cluster.token)
+        self.cluster.client()
     }
 }
 
@@ -112,9 +112,8 @@ fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
         assert_eq!(get(client, "/v1/agent/metrics?format=statsd").status, 400);
     }
 
-    let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let created = server.send("PUT", "/v1/acl/token", Some(&body)).expect("the HTTP request failed").json();
-    let secret = created["SecretID"].as_str().expect("the token has no SecretID");
+    let created = tokens::create_for_service(&server, "web");
+    let secret = tokens::secret(&created);
     for (client, node) in [(&fixture.agent.client(), "n1"), (&fixture.cluster.any().client(), "a")] {
         let refused = get(&client.with_token(secret), METRICS);
         assert_eq!(refused.status, 403, "{}", refused.body);

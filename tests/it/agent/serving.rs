@@ -15,7 +15,7 @@ use carrack_tests::{
     leaf::{expect_leaf, leaf_path},
     roots::ROOTS,
     server::Start,
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -114,10 +114,9 @@ fn an_agent_refuses_deleted_and_unknown_tokens() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = Agent::join(&cluster, "n1", directory.path());
-    let server = cluster.any().client().with_token(&cluster.token);
-    let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let created = server.send("PUT", "/v1/acl/token", Some(&body)).expect("the HTTP request failed").json();
-    let client = agent.client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
+    let server = cluster.client();
+    let created = tokens::create_for_service(&server, "web");
+    let client = agent.client().with_token(tokens::secret(&created));
 
     let leaf = expect_leaf(&client, "web");
     let denied = get(&client, &leaf_path("db"));
@@ -214,7 +213,7 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = Agent::join(&cluster, "n1", directory.path());
     let client = agent.client().with_token(&cluster.token);
-    let server = cluster.any().client().with_token(&cluster.token);
+    let server = cluster.client();
     let set_intention = |action: &str| {
         let path = "/v1/connect/intentions/exact?source=web&destination=db";
         let written = server.send("PUT", path, Some(&json!({ "Action": action }))).expect("the HTTP request failed");

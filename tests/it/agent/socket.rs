@@ -74,7 +74,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     // Rotate the root while a connection is open.
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     wait::until("the rotation to finish", || {
-        let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
+        let status = cluster.client().read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
     });
     connection.echo("still here").expect("the root rotation broke an open connection");
@@ -217,7 +217,7 @@ fn a_program_has_no_identity_until_a_binding_rule_matches() {
 fn socket_clients_get_the_identity_from_the_pods_bearer_token() {
     let (cluster, mut agent, directory, socket) = form();
     let platform = Platform::new();
-    let management = cluster.any().client().with_token(&cluster.token);
+    let management = cluster.client();
     let rule = json!({ "AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}" });
     for (path, body) in [("/v1/acl/auth-method", platform.method("pods", &["name"])), ("/v1/acl/binding-rule", rule)] {
         let response = management.send("PUT", path, Some(&body)).expect("the server did not respond");

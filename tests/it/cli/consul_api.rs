@@ -5,7 +5,7 @@ use carrack_authority::x509::{CertificateFacts, pem};
 use carrack_tests::{
     cluster::Cluster,
     http::{Http, HttpResponse},
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 
@@ -154,10 +154,8 @@ fn a_leaf_includes_its_key_and_is_cached(cluster: &Cluster) {
     assert_ne!(other.json()["SerialNumber"], leaf["SerialNumber"]);
     assert!(index(&other) > index(&response));
 
-    let other_token = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let created = client.send("PUT", "/v1/acl/token", Some(&other_token)).expect("the HTTP request failed").json();
-    let other_client =
-        cluster.servers[1].client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
+    let created = tokens::create_for_service(&client, "web");
+    let other_client = cluster.servers[1].client().with_token(tokens::secret(&created));
     assert_ne!(get(&other_client, path, 200).json()["SerialNumber"], leaf["SerialNumber"], "two tokens share a leaf");
 }
 

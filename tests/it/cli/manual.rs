@@ -7,7 +7,9 @@ use std::{
     process::{Child, Stdio},
 };
 
-use carrack_tests::{binary, cluster::Cluster, command::Carrack, ports::free_offset, raft_timing, script, wait};
+use carrack_tests::{
+    binary, cluster::Cluster, command::Carrack, ports::free_offset, raft_timing, script, tokens, wait,
+};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
@@ -157,7 +159,7 @@ fn the_example_policy_grants_what_the_access_control_guide_says() {
         ("acl token list", false),
     ] {
         let arguments: Vec<&str> = line.split(' ').chain(["--format", "json"]).collect();
-        let command = cluster.any().command(token["SecretID"].as_str().unwrap(), &arguments);
+        let command = cluster.any().command(tokens::secret(&token), &arguments);
         let result = command.directory(terminal.directory.path()).run();
 
         let expected = if is_allowed { (Some(0), None) } else { (Some(1), Some("permission_denied".to_owned())) };

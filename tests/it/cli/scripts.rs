@@ -10,7 +10,7 @@ use carrack_tests::{
     openssl::expect_openssl,
     renewal::Renewal,
     rotation::{rotate, wait_until_over},
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -38,7 +38,7 @@ fn an_error_is_json_with_its_code_and_request_id() {
 fn lists_follow_their_cursor() {
     const COUNT: usize = 1010;
     let cluster = Cluster::form(1);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let request = csr(&cluster, "web");
     let sign = |slot: usize| {
         let body = json!({ "Csr": request, "Slot": slot.to_string() });
@@ -91,7 +91,7 @@ fn a_watch_names_a_stopped_and_a_removed_agent_and_waits_for_neither() {
         assert!(agent.stop());
     }
 
-    let page = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/agents?after=first");
+    let page = cluster.client().read("/v1/carrack/agents?after=first");
     assert_eq!(page.expect("failed to read a page of the agent list")[0]["NodeName"], "second");
 
     cluster.carrack(&["agent", "remove", "first"]).expect_output();
@@ -106,7 +106,7 @@ fn a_watch_names_a_stopped_and_a_removed_agent_and_waits_for_neither() {
 #[test]
 fn a_blocking_read_of_an_expanded_token_returns_when_the_token_changes() {
     let cluster = Cluster::form(1);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let token = cluster.carrack(&["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
     let path =
         format!("/v1/acl/token/{}", token.expect_json()["AccessorID"].as_str().expect("the token has no AccessorID"));
@@ -134,8 +134,7 @@ fn renewal_rereads_its_token_file() {
     let write_token = || {
         let token = cluster.carrack(&["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
         let token = token.expect_json();
-        fs::write(&file, token["SecretID"].as_str().expect("the token has no SecretID"))
-            .expect("failed to write the file");
+        fs::write(&file, tokens::secret(&token)).expect("failed to write the file");
         token["AccessorID"].as_str().expect("the token has no AccessorID").to_owned()
     };
 
@@ -175,7 +174,7 @@ fn common_mistakes_get_advice_that_applies() {
 
     // The API must return `7d` as `168h`, because Go's duration parser has no unit for days.
     cluster.carrack(&["ca", "config", "LeafCertTTL=7d"]).expect_output();
-    let written = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration");
+    let written = cluster.client().read("/v1/connect/ca/configuration");
     assert_eq!(written.expect("failed to read the CA configuration")["Config"]["LeafCertTTL"], "168h");
 
     assert_advice(&["jwt", "get", "web", "--audience", "a", "--ttl", "2h"], 0, "at most 1h");

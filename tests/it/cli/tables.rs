@@ -25,12 +25,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     run(&format!("acl role create --name team --description {long} --policy readers"));
     run(&format!("acl token create --description {long} --role team"));
     run(&format!("intention create api web --allow --description {long}"));
-    cluster
-        .any()
-        .client()
-        .with_token(&cluster.token)
-        .read("/v1/agent/connect/ca/leaf/web")
-        .expect("failed to issue a leaf certificate");
+    cluster.client().read("/v1/agent/connect/ca/leaf/web").expect("failed to issue a leaf certificate");
 
     let lists = ["acl token list", "acl policy list", "acl role list", "intention list", "leaf list", "audit list"];
     for command in lists.into_iter().chain(["ca roots", "members list", "federation list", "jwt keys", "status"]) {
@@ -48,12 +43,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
 
     for id in ["abcdef01-0000-4000-8000-000000000001", "abcdef01-0000-4000-8000-000000000002"] {
         let body = serde_json::json!({ "AccessorID": id });
-        cluster
-            .any()
-            .client()
-            .with_token(&cluster.token)
-            .send("PUT", "/v1/acl/token", Some(&body))
-            .expect("the server did not respond");
+        cluster.client().send("PUT", "/v1/acl/token", Some(&body)).expect("the server did not respond");
     }
     let refused = cluster.carrack(&["acl", "token", "delete", "abcdef01"]);
     assert!(refused.code == Some(2) && refused.errors.contains("2 IDs start with"), "{}", refused.errors);
@@ -68,12 +58,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     assert!(run("leaf revoked").contains(&serial));
 
     // Issue another leaf: a root whose certificates are all revoked would be removed from the trust bundle immediately.
-    cluster
-        .any()
-        .client()
-        .with_token(&cluster.token)
-        .read("/v1/agent/connect/ca/leaf/api")
-        .expect("failed to issue a leaf certificate");
+    cluster.client().read("/v1/agent/connect/ca/leaf/api").expect("failed to issue a leaf certificate");
     run("ca rotate");
     wait::until("the root to retire", || cluster.carrack(&["ca", "taint", "--root", &root]).output_or_reason());
 }

@@ -37,8 +37,7 @@ fn stored_text_cannot_forge_or_reorder_output() {
     let run = |arguments: &[&str]| cluster.any().command(&cluster.token, arguments).run().expect_output();
     let rules = "# \u{202e}\n/*\nwarning: forged\n*/\nacl = \"read\"";
     let body = json!({ "Name": "hostile", "Description": HOSTILE, "Rules": rules });
-    let response =
-        cluster.any().client().with_token(&cluster.token).send("PUT", "/v1/acl/policy", Some(&body)).unwrap();
+    let response = cluster.client().send("PUT", "/v1/acl/policy", Some(&body)).unwrap();
     assert_eq!(response.status, 200, "{}", response.body);
 
     assert_sanitized(&run(&["acl", "policy", "list"]));

@@ -7,7 +7,8 @@ use carrack_tests::{
     cluster::Cluster,
     ports::free_address,
     server::{Server, Start},
-    wait,
+    status::wait_for_problem_on,
+    tokens, wait,
 };
 use tempfile::TempDir;
 
@@ -44,16 +45,6 @@ fn wait_until_recorded(cluster: &Cluster) {
     }
 }
 
-/// Waits until the server's status has a problem that contains `words`, and returns that problem.
-fn wait_for_problem(server: &Server, token: &str, words: &str) -> String {
-    wait::until(&format!("{} to report `{words}`", server.name), || {
-        let status = server.status(token)?;
-        let problems = status["Problems"].as_array().ok_or("the status has no Problems list")?;
-        let found = problems.iter().filter_map(|problem| problem.as_str()).find(|problem| problem.contains(words));
-        found.map(str::to_owned).ok_or_else(|| format!("{problems:?}"))
-    })
-}
-
 #[test]
 fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
     let mut cluster = Cluster::form(3);
@@ -67,7 +58,7 @@ fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
     }
     start_all(&mut cluster);
 
-    let reported = wait_for_problem(&cluster.servers[0], &token, "this server knows no leader");
+    let reported = wait_for_problem_on(&cluster.servers[0], &token, "task_failing", "this server knows no leader");
     let own = format!("This server is recorded at {raft}, and configured to be at {}.", cluster.servers[0].raft);
     let other = format!("b is recorded at {grpc}, but does not respond there");
     for words in [own.as_str(), other.as_str(), "`--server-address HOST[:8503]`", "Keep every data directory"] {
@@ -136,7 +127,8 @@ fn a_server_removed_while_down_learns_of_its_removal_from_a_peer() {
     cluster.server("a").carrack(&token, &["members", "remove", "c"]).expect_output();
     cluster.server("c").start(Start::Again);
 
-    let reported = wait_for_problem(cluster.server("c"), &token, "reports that this server was removed at");
+    let reported =
+        wait_for_problem_on(cluster.server("c"), &token, "server_removed", "reports that this server was removed at");
     assert!(
         reported.contains("`carrack token join --node <name>`") && reported.contains("an empty data directory"),
         "{reported}"
@@ -197,7 +189,6 @@ fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address
 
 /// Creates a token and returns its secret.
 fn new_token(primary: &Cluster) -> String {
-    let arguments = ["acl", "token", "create", "--description", "new", "--format", "json"];
-    let created = primary.carrack(&arguments).expect_json();
-    created["SecretID"].as_str().expect("the token has no SecretID").to_owned()
+    let created = tokens::create_with_cli(primary, &["--description", "new"]);
+    tokens::secret(&created).to_owned()
 }

@@ -8,7 +8,8 @@ use carrack_tests::{
     cluster::Cluster,
     command::expect_failure,
     server::{Server, Start},
-    wait,
+    status::{wait_for_problem_on, wait_for_problems_on},
+    tokens, wait,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -101,14 +102,6 @@ fn expect_waiting(server: &Server, reason: &str) {
     assert!(!server.data_directory().join("identity.toml").exists());
 }
 
-#[track_caller]
-fn expect_problem(server: &Server, token: &str, text: &str) {
-    wait::until(text, || {
-        let problems = server.status(token)?["Problems"].to_string();
-        wait::holds(problems.contains(text), || problems)
-    });
-}
-
 #[test]
 fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk() {
     let mut site = Site::new(3, &[]);
@@ -158,15 +151,12 @@ fn the_status_reports_a_member_that_the_formation_addresses_omit() {
     let mut added = Server::new("b", site.directory.path());
     added.flags = site.servers[0].flags.clone();
     added.start(Start::Again);
-    expect_problem(&site.servers[0], TOKEN, "server_address omits the members b");
+    wait_for_problem_on(&site.servers[0], TOKEN, "members_unlisted", "server_address omits the members b");
 
     site.servers[0].kill();
     site.servers[0].flags.push(format!("--server-address={}", added.grpc));
     site.start_all();
-    wait::until("a healthy status", || {
-        let problems = site.servers[0].status(TOKEN)?["Problems"].to_string();
-        wait::holds(problems == "[]", || problems)
-    });
+    wait_for_problems_on(&site.servers[0], TOKEN, |problems| problems == "[]");
 }
 
 #[test]
@@ -226,7 +216,7 @@ fn a_replaced_disabled_or_compromised_secret_admits_no_server() {
     site.servers.push(start(&site, "c"));
     site.wait_for_voters(TOKEN);
     site.write("secret", second);
-    expect_problem(&site.servers[0], TOKEN, "newer join secret");
+    wait_for_problem_on(&site.servers[0], TOKEN, "task_failing", "newer join secret");
 
     site.write("secret", "the third secret has at least 32 characters");
     // `ca revoke` fails if removing the server takes longer than 15 s. It is idempotent, so retry it.
@@ -235,7 +225,7 @@ fn a_replaced_disabled_or_compromised_secret_admits_no_server() {
         wait::holds(!result.errors.contains("is not removed yet"), || result.errors.clone()).map(|()| result)
     });
     revoked.expect_output();
-    expect_problem(&site.servers[0], TOKEN, "a compromised server could read it");
+    wait_for_problem_on(&site.servers[0], TOKEN, "task_failing", "a compromised server could read it");
 
     site.lose_disk(2);
     site.start_all();
@@ -275,7 +265,7 @@ fn a_secondary_forms_with_its_federation_token_and_ignores_the_management_token(
     // remove it.
     let revoked = primary.carrack(&["ca", "revoke", "--server", "dc2/b"]);
     assert!(revoked.output.contains("revoked"), "{revoked:?}");
-    expect_problem(&site.servers[0], &primary.token, "a compromised server could read it");
+    wait_for_problem_on(&site.servers[0], &primary.token, "task_failing", "a compromised server could read it");
 }
 
 #[test]
@@ -306,10 +296,8 @@ fn the_initial_token_and_auth_methods_apply_only_once() {
     );
     expect_failure(&server.carrack("", &["acl", "bootstrap"]), "no longer allowed");
 
-    let next = initial.send("PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "global-management" }] })));
-    let next = server.client().with_token(
-        next.expect("the token request failed").json()["SecretID"].as_str().expect("the token has no SecretID"),
-    );
+    let next = tokens::create(&initial, &json!({ "Policies": [{ "Name": "global-management" }] }));
+    let next = server.client().with_token(tokens::secret(&next));
     let accessor =
         initial.read("/v1/acl/token/self").expect("failed to read the management token")["AccessorID"].clone();
     for path in [

@@ -5,6 +5,7 @@ use carrack_tests::{
     cluster::Cluster,
     http::HttpResponse,
     server::{Server, Start},
+    status::wait_for_problem_on,
     wait,
 };
 use serde_json::{Value, json};
@@ -24,7 +25,8 @@ fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
 
     // With one of three servers low on space, writes still succeed and the status reports the problem.
     start_with_reserve(&mut cluster, "b", Some(RESERVE));
-    wait_for_problem(&cluster, "a", "b: ", "free space");
+    let warning = wait_for_problem_on(cluster.server("a"), &token, "disk_low", "b: ");
+    assert!(warning.contains("disk_reserve") && warning.contains("free space"), "{warning}");
     for name in ["a", "b"] {
         let created = send(cluster.server(name), &token, "PUT", "/v1/acl/token", &json!({ "Description": "one" }));
         assert_eq!(created.status, 200, "{created:?}");
@@ -34,7 +36,8 @@ fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
     // Each server rejects new records based on the free-space reports that it has received from its peers. Wait until
     // all three servers report the problem.
     for name in ["a", "b", "c"] {
-        wait_for_problem(&cluster, name, "new records are rejected", "free up disk space");
+        let error = wait_for_problem_on(cluster.server(name), &token, "disk_full", "new records are rejected");
+        assert!(error.contains("disk_reserve") && error.contains("free up disk space"), "{error}");
     }
 
     for (path, body) in [
@@ -91,22 +94,6 @@ fn start_with_reserve(cluster: &mut Cluster, name: &str, reserve: Option<&str>) 
     server.flags = reserve.map(|reserve| vec!["--disk-reserve".into(), reserve.into()]).unwrap_or_default();
     server.start(Start::Again);
     cluster.wait_until_caught_up();
-}
-
-#[track_caller]
-fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
-    let server =
-        cluster.servers.iter().find(|server| server.name == name).expect("the named server is not in the cluster");
-
-    wait::until(&format!("{name} to report low disk space"), || {
-        let problems = server.status(&cluster.token)?["Problems"].clone();
-        let is_match = |problem: &Value| {
-            problem
-                .as_str()
-                .is_some_and(|text| text.contains(words) && text.contains("disk_reserve") && text.contains(advice))
-        };
-        wait::holds(problems.as_array().is_some_and(|all| all.iter().any(is_match)), || problems.to_string())
-    });
 }
 
 #[track_caller]

@@ -58,12 +58,7 @@ fn the_printed_join_command_needs_no_name_datacenter_or_address() {
 
     let server = run(&command.split(' ').skip(1).collect::<Vec<_>>());
     wait::until("the server to join", is_ready);
-    let members = cluster
-        .any()
-        .client()
-        .with_token(&cluster.token)
-        .read("/v1/carrack/members")
-        .expect("failed to list the members");
+    let members = cluster.client().read("/v1/carrack/members").expect("failed to list the members");
     assert!(members.to_string().contains("\"NodeName\":\"late\""), "{members}");
 
     // A restart needs neither the port and data directory flags nor the join token.

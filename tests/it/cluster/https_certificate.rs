@@ -11,10 +11,10 @@ use std::{
 use carrack_tests::{
     cluster::Cluster,
     command::{Carrack, CommandResult},
-    key_encryption::wait_for_problem,
     openssl::expect_openssl,
     renewal::Renewal,
     server::{Server, Start},
+    status::{wait_for_problem_on, wait_until_resolved_on},
     wait,
 };
 use tempfile::TempDir;
@@ -87,13 +87,13 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
     wait::until("the mismatch to be logged", || {
         wait::holds(server.log().contains("does not belong"), || server.log_tail())
     });
-    wait_for_problem(server, &cluster.token, "task_failing", Some("reload the HTTPS certificate"));
+    wait_for_problem_on(server, &cluster.token, "task_failing", "reload the HTTPS certificate");
     verifies_with("first").expect("the server stopped presenting the previous certificate");
 
     fs::copy(path("second.key"), path("key")).expect("failed to copy the key");
     wait::until("the second certificate", || verifies_with("second"));
     assert!(verifies_with("first").is_err());
-    wait_for_problem(server, &cluster.token, "task_failing", None);
+    wait_until_resolved_on(server, &cluster.token, "task_failing");
 
     expect_openssl(&["x509", "-in", &path("second"), "-signkey", &path("key"), "-days", "0", "-out", &path("cert")]);
     wait::until("the expiry to be logged", || {

@@ -7,11 +7,11 @@ use carrack_tests::{
     cluster::Cluster,
     command::{Carrack, expect_failure},
     key_encryption::{
-        assert_no_key, expect_refused_start, migrate_under_load, plaintext_keys, set_wrapping_keys, wait_for_problem,
-        write_wrapping_key,
+        assert_no_key, expect_refused_start, migrate_under_load, plaintext_keys, set_wrapping_keys, write_wrapping_key,
     },
     needles::Needles,
     server::{Server, Start},
+    status::{wait_for_problem, wait_for_problem_on, wait_until_resolved_on},
     wait,
 };
 use flate2::read::GzDecoder;
@@ -32,12 +32,7 @@ fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless()
     let path = secrets.path().join("second");
     let moved = secrets.path().join("moved");
     fs::rename(&path, &moved).unwrap();
-    wait_for_problem(
-        cluster.any(),
-        &cluster.token,
-        "wrapping_key_unavailable",
-        Some("on server c, a restart would fail"),
-    );
+    wait_for_problem(&cluster, "wrapping_key_unavailable", "on server c, a restart would fail");
     cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
 
     cluster.kill_all();
@@ -55,7 +50,7 @@ fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless()
     }
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
 
-    wait_for_problem(cluster.any(), &cluster.token, "keys_not_encrypted", Some("but these do not: a, b."));
+    wait_for_problem(&cluster, "keys_not_encrypted", "but these do not: a, b.");
     cluster.time_until_issuing("web");
     assert!(cluster.any().data_directory().join("keys/sealing.key").exists());
 }
@@ -76,11 +71,11 @@ fn the_keys_of_a_level_3_datacenter_are_encrypted_when_the_upgrade_finishes() {
     set_wrapping_keys(&mut server, (&key, None));
     server.start(Start::Again);
     server.wait_until_ready();
-    wait_for_problem(&server, &token, "keys_not_encrypted", Some("upgrade finish"));
+    wait_for_problem_on(&server, &token, "keys_not_encrypted", "upgrade finish");
     assert!(identity() == released_identity && !data.join("keys/keys.enc").exists());
 
     wait::until("the upgrade to finish", || server.carrack(&token, &["upgrade", "finish"]).output_or_reason());
-    wait_for_problem(&server, &token, "keys_not_encrypted", None);
+    wait_until_resolved_on(&server, &token, "keys_not_encrypted");
     assert_eq!(server.status(&token).unwrap()["Members"][0]["KeyEncryption"], "file");
 
     server.kill();
@@ -159,7 +154,7 @@ fn a_sole_server_that_has_lost_its_wrapping_key_passes_the_ca_to_a_new_server() 
 
     // Only the new server can use the replaced key.
     write_wrapping_key(&key_file);
-    wait_for_problem(cluster.any(), &cluster.token, "wrapping_key_unavailable", Some("keep the server running"));
+    wait_for_problem(&cluster, "wrapping_key_unavailable", "keep the server running");
 
     operator.save(&cluster, "dc1.snap");
     cluster.add("b");

@@ -2,12 +2,12 @@
 
 use carrack_tests::{
     cluster::Cluster,
-    http::HttpResponse,
+    http::{HttpResponse, put},
     issuance::IssuanceLog,
     load::{Load, Received, csr},
     ports::free_address,
     server::Start,
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 
@@ -92,17 +92,12 @@ fn start_all(cluster: &mut Cluster) {
 
 /// Creates a policy and a token for only the service `web`, and returns the token's secret.
 fn create_policy_and_token(cluster: &Cluster) -> String {
-    let client = cluster.any().client().with_token(&cluster.token);
-    let policy = json!({ "Name": "web", "Rules": "service \"web\" { policy = \"write\" }" });
-    let created = client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server did not respond");
-    assert_eq!(created.status, 200, "{}", created.body);
-
-    let token = json!({ "Description": "of web", "Policies": [{ "Name": "web" }] });
-    let created = client.send("PUT", "/v1/acl/token", Some(&token)).expect("the server did not respond");
-    assert_eq!(created.status, 200, "{}", created.body);
+    let client = cluster.client();
+    put(&client, "/v1/acl/policy", &json!({ "Name": "web", "Rules": "service \"web\" { policy = \"write\" }" }));
+    let token = tokens::create(&client, &json!({ "Description": "of web", "Policies": [{ "Name": "web" }] }));
 
     cluster.wait_until_caught_up();
-    created.json()["SecretID"].as_str().expect("the token has no SecretID").to_owned()
+    tokens::secret(&token).to_owned()
 }
 
 /// Returns each server's tokens, policies, roots, IDs and issuers.

@@ -6,6 +6,7 @@ use carrack_tests::{
     cluster::Cluster,
     ports::free_address,
     server::{Server, Start},
+    status::{wait_for_problem_on, wait_for_problems_on},
     wait,
     wan::Wan,
 };
@@ -16,15 +17,6 @@ fn two_datacenters(primary_size: usize, secondary_size: usize) -> (Wan, Cluster,
     let primary = Cluster::builder(primary_size).wan(&wan).form();
     let secondary = Cluster::builder(secondary_size).secondary("dc2", &primary).form();
     (wan, primary, secondary)
-}
-
-/// Waits until `text` appears in, or disappears from, the problems in the server's status.
-#[track_caller]
-fn wait_for_problem(server: &Server, token: &str, text: &str, is_present: bool) {
-    wait::until(&format!("`{text}` in the problems of {} (expected: {is_present})", server.name), || {
-        let problems = server.status(token)?["Problems"].to_string();
-        wait::holds(problems.contains(text) == is_present, || problems.clone())
-    });
 }
 
 #[track_caller]
@@ -56,9 +48,9 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
 
     let servers = || primary.servers.iter().chain(&secondary.servers[..1]);
     for server in servers() {
-        wait_for_problem(server, token, &format!("the compromised root {root}"), true);
-        wait_for_problem(server, token, "with `carrack ca resume`; then remove the root", true);
-        wait_for_problem(server, token, "paused although a server is compromised", true);
+        wait_for_problem_on(server, token, "root_compromised", &format!("the compromised root {root}"));
+        wait_for_problem_on(server, token, "root_compromised", "with `carrack ca resume`; then remove the root");
+        wait_for_problem_on(server, token, "rotation_stalled", "paused although a server is compromised");
         wait_for_metric(server, "carrack_active_root_compromised 1");
         wait_for_metric(server, "carrack_rotation_stalled 1");
     }
@@ -66,14 +58,14 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
     primary.carrack(&["ca", "resume"]).expect_output();
     let revoke = format!("Remove it with `carrack ca revoke --root {root} --force`");
     for server in servers() {
-        wait_for_problem(server, token, &revoke, true);
+        wait_for_problem_on(server, token, "root_compromised", &revoke);
         wait_for_metric(server, "carrack_active_root_compromised 0");
     }
 
     primary.carrack(&["ca", "revoke", "--root", root, "--force"]).expect_output();
     for server in servers() {
         wait_for_metric(server, "carrack_compromised_roots 0");
-        wait_for_problem(server, token, root, false);
+        wait_for_problems_on(server, token, |problems| !problems.contains(root));
     }
 }
 
@@ -124,29 +116,34 @@ fn a_mismatched_setting_is_reported_in_both_datacenters_and_a_removed_datacenter
     changed.flags.push("--renewals-per-second=5".into());
     changed.start(Start::Again);
 
-    wait_for_problem(
+    wait_for_problem_on(
         primary.any(),
         token,
+        "settings_mismatch",
         "default_intention_policy differs between servers (`allow` on dc2/b; `deny` on a, dc2/a)",
-        true,
     );
     wait_for_metric(primary.any(), "carrack_mismatched_settings 1");
     for server in &secondary.servers {
-        wait_for_problem(server, token, "(`allow` on b; `deny` on a, dc1/a)", true);
-        wait_for_problem(server, token, "ca.renewals_per_second differs between servers (`1000` on a; `5` on b)", true);
-        wait_for_problem(
+        wait_for_problem_on(server, token, "settings_mismatch", "(`allow` on b; `deny` on a, dc1/a)");
+        wait_for_problem_on(
             server,
             token,
+            "settings_mismatch",
+            "ca.renewals_per_second differs between servers (`1000` on a; `5` on b)",
+        );
+        wait_for_problem_on(
+            server,
+            token,
+            "settings_mismatch",
             "jwt.issuer differs between servers (not set on a; `https://b.example` on b)",
-            true,
         );
     }
 
     primary.carrack(&["federation", "remove", "dc2"]).expect_output();
     wait_for_metric(primary.any(), "carrack_mismatched_settings 0");
     for server in &secondary.servers {
-        wait_for_problem(server, token, "carrack federation token --datacenter dc2", true);
-        wait_for_problem(server, token, "--server-address", false);
+        wait_for_problem_on(server, token, "datacenter_removed", "carrack federation token --datacenter dc2");
+        wait_for_problems_on(server, token, |problems| !problems.contains("--server-address"));
     }
 }
 
@@ -174,5 +171,5 @@ fn a_secondary_joins_through_external_addresses_and_keeps_them_after_a_restart()
     primary.carrack(&["ca", "halt"]).expect_output();
     secondary.flags.clear();
     secondary.start(Start::Again);
-    wait_for_problem(&secondary, &primary.token, "issuing is halted", true);
+    wait_for_problem_on(&secondary, &primary.token, "issuing_halted", "issuing is halted");
 }

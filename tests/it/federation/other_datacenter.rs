@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, wait, wan::Wan};
+use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, tokens, wait, wan::Wan};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -20,7 +20,7 @@ fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary()
     let wan = Wan::new(Duration::ZERO);
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let dc1 = primary.any().client().with_token(&primary.token);
+    let dc1 = primary.client();
     let dc2 = secondary.any().client().with_token(&primary.token);
     wait::until("dc1 to reach dc2", || dc1.read("/v1/acl/policies?dc=dc2"));
 
@@ -49,7 +49,7 @@ fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary()
     // forwarding the request to another datacenter.
     let local = |policies: Value| {
         let created = send(&dc1, "PUT", "/v1/acl/token", &json!({ "Local": true, "Policies": policies }), 200);
-        secondary.any().client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"))
+        secondary.any().client().with_token(tokens::secret(&created))
     };
     let unprivileged = local(json!([]));
     let operator = local(json!([{ "Name": "operator" }]));

@@ -9,6 +9,7 @@ use carrack_tests::{
     http::{Http, HttpResponse},
     in_process::{Datacenter, SkewedClock, until},
     ports::free_address,
+    tokens,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -26,7 +27,7 @@ async fn bootstrap_acls(primary: &Datacenter, secondary: &Datacenter) -> anyhow:
 
     let replica = &secondary.nodes[0].running().context().replica;
     until("the secondary knows the token", || replica.state().state.access().acl().token_count() == 1).await?;
-    Ok(secondary.nodes[0].client().with_token(created["SecretID"].as_str().expect("the token has no SecretID")))
+    Ok(secondary.nodes[0].client().with_token(tokens::secret(&created)))
 }
 
 /// Restarts every server with its clock set `day` days ahead of real time.
@@ -352,7 +353,7 @@ async fn wait_for_leaf(client: &Http, service: &str) -> anyhow::Result<Value> {
 async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_recovers() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(1).await?;
     let created = send(&datacenter.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
-    let secret = created["SecretID"].as_str().expect("the token has no SecretID").to_owned();
+    let secret = tokens::secret(&created).to_owned();
     let client = datacenter.nodes[0].client().with_token(&secret);
 
     let clock = SkewedClock::default();

@@ -9,7 +9,7 @@ use carrack_tests::{
     audit,
     cluster::Cluster,
     in_process::{Datacenter, until},
-    wait,
+    tokens, wait,
     wan::Wan,
 };
 use serde_json::json;
@@ -108,9 +108,9 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
         let policy = json!({ "Name": name, "Rules": "operator = \"read\"", "Datacenters": [datacenter] });
         assert_eq!(dc1.send("PUT", "/v1/acl/policy", Some(&policy)).unwrap().status, 200);
         let token = json!({ "Policies": [{ "Name": name }], "Local": is_local });
-        let token = dc1.send("PUT", "/v1/acl/token", Some(&token)).unwrap().json();
+        let token = tokens::create(&dc1, &token);
 
-        let client = dc1.with_token(token["SecretID"].as_str().unwrap());
+        let client = dc1.with_token(tokens::secret(&token));
         assert_eq!(client.send("GET", path, None).unwrap().status, expected, "{name}");
     }
     assert_eq!(primary.any().client().send("GET", path, None).unwrap().status, 403);

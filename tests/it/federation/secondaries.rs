@@ -14,7 +14,8 @@ use carrack_tests::{
     http::{HttpResponse, runtime},
     leaf::LeafFiles,
     server::{Server, Start},
-    wait,
+    status::wait_for_problem,
+    tokens, wait,
     wan::Wan,
 };
 use serde_json::{Value, json};
@@ -107,8 +108,8 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     let api = service(&secondary, "api", directory.path());
     assert_mutual_handshakes(&web, &api, ["dc1", "dc2"]);
 
-    let doomed = create_token(primary.any(), &primary.token, &json!({"Description": "doomed"})).json();
-    let secret = doomed["SecretID"].as_str().expect("the token has no SecretID").to_owned();
+    let doomed = tokens::create(&primary.client(), &json!({"Description": "doomed"}));
+    let secret = tokens::secret(&doomed).to_owned();
     secondary.wait_until_known(&secret);
 
     // Start the outage: cut the WAN, pause the primary's servers, and restart every server of the secondary.
@@ -156,10 +157,10 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     // Pausing the primary's servers causes a leader election. A new certificate shows that it commits writes again.
     primary.time_until_issuing("resumed");
 
-    let client = primary.any().client().with_token(&primary.token);
+    let client = primary.client();
     let deleted = wait::until("the deletion", || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None));
     assert_eq!(deleted.status, 200, "{}", deleted.body);
-    let created = create_token(primary.any(), &primary.token, &json!({"Description": "made meanwhile"})).json();
+    let created = tokens::create(&primary.client(), &json!({"Description": "made meanwhile"}));
 
     for server in &secondary.servers {
         assert_eq!(
@@ -172,7 +173,7 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
 
     wan.heal();
     wait_for_replication(&secondary);
-    secondary.wait_until_known(created["SecretID"].as_str().expect("the token has no SecretID"));
+    secondary.wait_until_known(tokens::secret(&created));
     for server in &secondary.servers {
         wait::until("the token deletion to replicate", || {
             accepts_token(server, &secret)
@@ -331,8 +332,8 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
 
     let dc1_client = primary.any().client();
     let dc2_client = secondary.any().client();
-    let local = create_token(secondary.any(), &secondary.token, &json!({"Local": true})).json();
-    let local = local["SecretID"].as_str().expect("the token has no SecretID");
+    let local = tokens::create(&secondary.client(), &json!({"Local": true}));
+    let local = tokens::secret(&local);
     let send = |client: &carrack_tests::http::Http, token: &str, method: &str, path: &str| {
         client.with_token(token).send(method, path, None).expect("the HTTP request failed")
     };
@@ -393,8 +394,8 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     }
 
     let token = json!({"Policies": [{"Name": "readers"}]});
-    let created = create_token(secondary.any(), &secondary.token, &token).json();
-    let secret = created["SecretID"].as_str().expect("the token has no SecretID");
+    let created = tokens::create(&secondary.client(), &token);
+    let secret = tokens::secret(&created);
     assert_eq!(accepts_token(secondary.any(), secret), Ok(true));
     assert_eq!(accepts_token(primary.any(), secret), Ok(true));
 
@@ -476,19 +477,16 @@ fn a_local_token_takes_precedence_over_a_global_one_with_its_accessor() {
 
     let accessor = "6a1253d2-1785-24fd-91c2-f8e78c745511";
     let local = json!({"AccessorID": accessor, "Local": true});
-    let local = create_token(secondary.any(), &secondary.token, &local).json();
-    let local = local["SecretID"].as_str().expect("the token has no SecretID");
-    let global = create_token(primary.any(), &primary.token, &json!({"AccessorID": accessor})).json();
-    let global = global["SecretID"].as_str().expect("the token has no SecretID");
+    let local = tokens::create(&secondary.client(), &local);
+    let local = tokens::secret(&local);
+    let global = tokens::create(&primary.client(), &json!({"AccessorID": accessor}));
+    let global = tokens::secret(&global);
 
-    wait::until("the secondary to report the accessor conflict", || {
-        let status = secondary.any().status(&secondary.token)?;
-        wait::holds(status["Problems"].to_string().contains(accessor), || status["Problems"].to_string())
-    });
+    wait_for_problem(&secondary, "token_shadowed", accessor);
     assert_eq!(accepts_token(secondary.any(), local), Ok(true));
     assert_eq!((accepts_token(secondary.any(), global), accepts_token(primary.any(), global)), (Ok(false), Ok(true)));
 
-    let client = secondary.any().client().with_token(&secondary.token);
+    let client = secondary.client();
     let deleted = client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).expect("the HTTP request failed");
     assert_eq!(deleted.status, 200, "{}", deleted.body);
     assert_eq!((accepts_token(secondary.any(), local), accepts_token(secondary.any(), global)), (Ok(false), Ok(true)));
@@ -526,7 +524,7 @@ fn the_ca_configurations_modify_index_is_checked_against_the_primary() {
     wait_for_replication(&secondary);
 
     let path = "/v1/connect/ca/configuration";
-    let client = secondary.any().client().with_token(&secondary.token);
+    let client = secondary.client();
     let put = |path: &str, index: &Value, leaf_ttl: &str| {
         let body = json!({"Provider": "consul", "Config": {"LeafCertTTL": leaf_ttl}, "ModifyIndex": index});
         client.send("PUT", path, Some(&body)).expect("the HTTP request failed")

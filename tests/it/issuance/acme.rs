@@ -15,7 +15,8 @@ use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San},
     http::HttpResponse,
-    wait,
+    status::{problems, wait_for_problem},
+    tokens, wait,
 };
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -142,7 +143,7 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
     for (command, remains) in [(["acme", "credential", "delete"], true), (["leaf", "revoke", "--accessor"], false)] {
         cluster.carrack(&[&command[..], &[id]].concat()).expect_output();
         cluster.wait_until_caught_up();
-        let problems = cluster.any().status(&cluster.token).unwrap()["Problems"].to_string();
+        let problems = problems(&cluster);
         assert_eq!(problems.contains(&format!("deleted ACME credential {id}")), remains, "{problems}");
     }
 }
@@ -171,7 +172,7 @@ fn a_compromised_key_is_banned_and_none_of_its_certificates_is_overlooked() {
     let [older, newer] = by_operator.map(|(_, facts)| facts.serial.to_string());
     for (serial, names_older) in [(&newer, true), (&older, false)] {
         cluster.carrack(&["leaf", "revoke", serial, "--reason", "keyCompromise"]).expect_output();
-        let problems = cluster.any().status(&cluster.token).unwrap()["Problems"].to_string();
+        let problems = problems(&cluster);
         assert_eq!(problems.contains(&format!("carrack leaf revoke {older}")), names_older, "{problems}");
     }
     assert!(!unaffected.iter().any(is_revoked));
@@ -256,13 +257,13 @@ fn a_namespaces_credential_survives_a_recovery_and_the_status_names_an_overdue_c
     let mut cluster = operator.form(1);
     cluster.carrack(&["namespace", "create", "shop"]).expect_output();
     let foreign = create_credential(&cluster, "web");
-    let api = cluster.any().client().with_token(&cluster.token);
+    let api = cluster.client();
     let put = |path, body| api.send("PUT", path, Some(&body)).unwrap().json();
     put("/v1/acl/policy?ns=shop", json!({ "Name": "admin", "Rules": "acl = \"write\"" }));
     let token = put("/v1/acl/token?ns=shop", json!({ "Policies": [{ "Name": "admin" }] }));
     let as_admin = |arguments: &[&str]| {
         let arguments = [&["acme", "credential"], arguments, &["--format", "json"]].concat();
-        cluster.any().carrack(token["SecretID"].as_str().unwrap(), &arguments)
+        cluster.any().carrack(tokens::secret(&token), &arguments)
     };
 
     let credential = as_admin(&["create", "cart"]).expect_json();
@@ -283,13 +284,10 @@ fn a_namespaces_credential_survives_a_recovery_and_the_status_names_an_overdue_c
     // With its backdating, this certificate is overdue after 48 s at the latest.
     let end = (OffsetDateTime::now_utc() + Duration::from_secs(60)).format(&Rfc3339).unwrap();
     let (_, facts) = leaf(&recovered.obtain("cart.internal", &CsrKey::generate(), json!({ "notAfter": end })));
-    let problems = || Ok::<_, String>(cluster.any().status(&cluster.token)?["Problems"].to_string());
-    wait::until("the overdue certificate", || {
-        problems().and_then(|text| wait::holds(text.contains(&facts.serial.to_string()), || text))
-    });
+    wait_for_problem(&cluster, "acme_certificate_overdue", &facts.serial.to_string());
 
     recovered.obtain("cart.internal", &CsrKey::generate(), json!({}));
-    assert!(!problems().unwrap().contains("ACME"));
+    assert!(!problems(&cluster).contains("ACME"));
 
     assert!(facts.has_empty_subject());
     for (requested, expected) in [("cart_user", Ok(true)), ("cart.internal", Ok(false)), ("postgres", Err(400))] {

@@ -11,6 +11,7 @@ use carrack_tests::{
     leaf::LeafFiles,
     openssl::expect_openssl,
     ports::free_address,
+    roots,
     status::wait_for_trust_problems,
     wait,
 };
@@ -121,7 +122,7 @@ fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
     );
     let request = csr::pem(&CsrKey::generate().request(&[San::Uri(&id), San::Dns("db.internal")]));
     for (path, field) in [("/v1/carrack/sign", "Csr"), ("/v1/pki/sign/db", "csr")] {
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         let response = client.send("PUT", path, Some(&json!({ field: request }))).expect("the HTTP request failed");
         assert!(response.status == 400 && response.body.contains("name constraints"), "{path}: {}", response.body);
     }
@@ -149,7 +150,7 @@ fn a_chain_is_imported_from_each_format_that_ad_cs_and_openssl_export() {
     assert_refused(&cluster, &["ca", "import", &company.path("root.key")], "is a `PRIVATE KEY`, not a certificate");
 
     let base64: String = pkcs7.lines().filter(|line| !line.starts_with('-')).collect();
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let response = client.send("PUT", "/v1/carrack/ca/root-certificate", Some(&json!({ "Certificates": base64 })));
     let response = response.expect("the HTTP request failed");
     assert_eq!(response.status, 200, "{}", response.body);
@@ -213,8 +214,7 @@ fn a_revoked_key_is_refused_in_a_new_certificate_and_in_the_plan() {
     cluster.carrack(&supply).expect_output();
     company.wait_until_trusted(&cluster);
 
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
-    let root = roots["ActiveRootID"].as_str().expect("the response has no ActiveRootID");
+    let root = &roots::active_id(&cluster);
     wait::until("a rotation", || cluster.carrack(&["ca", "rotate"]).output_or_reason());
     wait::until("the revocation", || cluster.carrack(&["ca", "revoke", "--root", root, "--force"]).output_or_reason());
 

@@ -13,7 +13,7 @@ use serde_json::json;
 const REQUESTS: usize = 55;
 
 fn sign(cluster: &Cluster, csr: &str, slot: &str) -> HttpResponse {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let body = json!({ "Csr": csr, "Slot": slot });
     client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server did not respond")
 }

@@ -97,7 +97,7 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     names(&cluster, &["web", "--dns", "web.internal", "--dns", "www.internal"]);
     let web = identity(&cluster, "web");
     let key = CsrKey::generate();
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
 
     let sign = |path: &str, field: &str, dns: &[&str]| {
         let names: Vec<San<'_>> = [San::Uri(&web)].into_iter().chain(dns.iter().map(|name| San::Dns(name))).collect();
@@ -161,7 +161,7 @@ fn a_common_name_reaches_a_secondarys_agent_and_is_never_taken_from_a_csr() {
     assert_refused(&primary, &["db", "--common-name", "web.internal"], "the name belongs to service `web`");
     assert_refused(&primary, &["db", "--dns", "CN=db"], "invalid label");
 
-    let client = primary.any().client().with_token(&primary.token);
+    let client = primary.client();
     let request = |service: &str, name: &str| {
         let mut parameters = rcgen::CertificateParams::default();
         parameters.distinguished_name.push(rcgen::DnType::CommonName, name);

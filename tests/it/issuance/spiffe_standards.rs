@@ -17,6 +17,7 @@ use carrack_tests::{
     http::runtime,
     ports::free_address,
     socket::{self, workload_request},
+    status::wait_for_problems_on,
     wait,
 };
 use reqwest::tls::Version;
@@ -30,7 +31,7 @@ const DOMAIN: &str = "partner.test";
 const SERVER: &str = "spiffe://partner.test/spire/server";
 
 fn put(cluster: &Cluster, domain: &str, body: &Value) -> Result<Value, String> {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let response = client.send("PUT", &format!("/v1/carrack/bundles/{domain}"), Some(body))?;
     if response.status == 200 { Ok(response.json()) } else { Err(response.body) }
 }
@@ -45,7 +46,7 @@ fn federate(cluster: &Cluster, partner: &Partner, url: &str) {
 #[track_caller]
 fn wait_for(cluster: &Cluster, domain: &str, description: &str, condition: impl Fn(&Value) -> bool) {
     wait::until(description, || {
-        let all = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/bundles")?;
+        let all = cluster.client().read("/v1/carrack/bundles")?;
         let entry = all.as_array().into_iter().flatten().find(|entry| entry["TrustDomain"] == domain);
         wait::holds(entry.is_some_and(&condition), || all.to_string())
     });
@@ -359,9 +360,8 @@ fn every_server_reports_a_failing_endpoint_until_it_recovers() {
 
     let wait_for_all = |is_reported: bool| {
         for server in &cluster.servers {
-            wait::until("the status", || {
-                let problems = server.status(&cluster.token)?["Problems"].to_string();
-                wait::holds(problems.contains("partner.test cannot be refreshed") == is_reported, || problems)
+            wait_for_problems_on(server, &cluster.token, |problems| {
+                problems.contains("partner.test cannot be refreshed") == is_reported
             });
         }
     };

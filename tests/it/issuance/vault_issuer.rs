@@ -53,7 +53,7 @@ fn cluster_with_auth_method(kubernetes: &Kubernetes, reviewer: &str, size: usize
         "BindType": "service", "BindName": "${serviceaccount.name}" });
 
     for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         let created = client.send("PUT", path, Some(&body)).expect("the server did not respond");
         assert_eq!(created.status, 200, "{}", created.body);
     }

@@ -23,6 +23,8 @@ use carrack_tests::{
     http::runtime,
     kubernetes::{Fault, Kubernetes},
     ports::free_address,
+    roots,
+    status::problems,
     wait,
 };
 use hyper_util::rt::TokioIo;
@@ -83,7 +85,7 @@ impl Proxy {
 }
 
 fn anchors(cluster: &Cluster) -> Arc<RootCertStore> {
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots without a token");
+    let roots = roots::bundle(&cluster.any().client());
     let roots = roots["Roots"]
         .as_array()
         .expect("the response has no Roots array")
@@ -113,14 +115,10 @@ fn put_method(cluster: &Cluster, name: &str, kubernetes: &Kubernetes, reviewer: 
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let method = json!({ "Name": name, "Type": "kubernetes", "Config": config });
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let created = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
     created.json()["Warning"].to_string()
-}
-
-fn problems(cluster: &Cluster) -> String {
-    cluster.any().status(&cluster.token).expect("failed to read the server's status")["Problems"].to_string()
 }
 
 /// Connects like a Linkerd proxy: verifies the identity service's name against `anchors`, and offers no ALPN.
@@ -359,7 +357,7 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     );
     let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("failed to build the CSR");
     let body = json!({ "Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr) });
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let signed = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server did not respond");
     assert_eq!(signed.status, 403, "{}", signed.body);
 }

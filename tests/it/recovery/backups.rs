@@ -10,20 +10,16 @@ mod switchover;
 mod withdrawals;
 
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
-use carrack_tests::{backup::Operator, cluster::Cluster, command::expect_failure, http::Http, server::Start, wait};
+use carrack_tests::{
+    backup::Operator,
+    cluster::Cluster,
+    command::expect_failure,
+    http::{Http, put},
+    json::text,
+    server::Start,
+    tokens, wait,
+};
 use serde_json::{Value, json};
-
-#[track_caller]
-fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
-    let response = cluster
-        .any()
-        .client()
-        .with_token(&cluster.token)
-        .send("PUT", path, Some(body))
-        .expect("the HTTP request failed");
-    assert_eq!(response.status, 200, "{response:?}");
-    response.json()
-}
 
 #[track_caller]
 fn run_json(cluster: &Cluster, arguments: &[&str]) -> Value {
@@ -31,26 +27,8 @@ fn run_json(cluster: &Cluster, arguments: &[&str]) -> Value {
 }
 
 #[track_caller]
-fn text(object: &Value, field: &str) -> String {
-    object[field].as_str().unwrap_or_else(|| panic!("{object} has no string field {field}")).to_owned()
-}
-
-fn client(cluster: &Cluster) -> Http {
-    cluster.any().client().with_token(&cluster.token)
-}
-
-/// Returns the IDs of the roots in the trust bundle, with the active root first.
-#[track_caller]
-fn roots(cluster: &Cluster) -> Vec<String> {
-    let bundle = wait::until("the roots", || client(cluster).read("/v1/connect/ca/roots"));
-    let mut roots = bundle["Roots"].as_array().expect("the trust bundle has no list of roots").clone();
-    roots.sort_by_key(|root| root["Active"] != true);
-    roots.iter().map(|root| text(root, "ID")).collect()
-}
-
-#[track_caller]
 fn wait_for_token(cluster: &Cluster, token: &Value, is_valid: bool) {
-    let client = cluster.any().client().with_token(&text(token, "SecretID"));
+    let client = cluster.any().client().with_token(tokens::secret(token));
     wait::until("the token's validity", || match client.read("/v1/acl/token/self") {
         Ok(_) => wait::holds(is_valid, || "the token is valid".into()),
         Err(error) => wait::holds(!is_valid && error.contains("ACL not found"), || error),
@@ -61,14 +39,6 @@ fn wait_for_token(cluster: &Cluster, token: &Value, is_valid: bool) {
 #[track_caller]
 fn new_leaf(client: &Http, service: &str) -> Value {
     wait::until("a certificate", || client.read(&format!("/v1/agent/connect/ca/leaf/{service}")))
-}
-
-#[track_caller]
-fn wait_for_problems(cluster: &Cluster, is_expected: impl Fn(&str) -> bool) {
-    wait::until("the problems in the status", || {
-        let problems = cluster.any().status(&cluster.token)?["Problems"].to_string();
-        wait::holds(is_expected(&problems), || problems)
-    });
 }
 
 /// Restarts the first server of `secondary` with a new federation token from `primary`.
@@ -84,23 +54,23 @@ fn a_restore_undoes_a_bad_change_in_every_datacenter() {
     let operator = Operator::new();
     let primary = operator.form(1);
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let policy =
-        put(&primary, "/v1/acl/policy", &json!({ "Name": "ops", "Rules": "operator = \"write\"\nacl = \"write\"" }));
-    let leaked = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "ops" }] }));
+    let rules = "operator = \"write\"\nacl = \"write\"";
+    let policy = put(&primary.client(), "/v1/acl/policy", &json!({ "Name": "ops", "Rules": rules })).json();
+    let leaked = tokens::create(&primary.client(), &json!({ "Policies": [{ "Name": "ops" }] }));
     primary.carrack(&["intention", "create", "web", "db", "--deny"]).expect_output();
     let backup = operator.save(&primary, "good.snap");
     for command in [["snapshot", "save", &operator.path("other.snap")], ["snapshot", "restore", &backup]] {
-        expect_failure(&primary.any().carrack(&text(&leaked, "SecretID"), &command), "global-management");
+        expect_failure(&primary.any().carrack(tokens::secret(&leaked), &command), "global-management");
     }
 
-    primary.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
+    primary.carrack(&["acl", "token", "delete", text(&leaked["AccessorID"])]).expect_output();
     primary.carrack(&["acl", "policy", "delete", "ops"]).expect_output();
     primary.carrack(&["intention", "delete", "web", "db"]).expect_output();
     primary.carrack(&["intention", "create", "*", "*", "--allow"]).expect_output();
     // Replace and prune the server CA key that signed the backup.
     primary.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
     let is_allowed = |cluster: &Cluster| {
-        let client = cluster.any().client().with_token(&cluster.token);
+        let client = cluster.client();
         client.read("/v1/connect/intentions/check?source=web&destination=db").expect("the check failed")["Allowed"]
             == true
     };
@@ -115,7 +85,7 @@ fn a_restore_undoes_a_bad_change_in_every_datacenter() {
     assert!(!is_allowed(&primary));
     wait::until("the restore to replicate", || wait::holds(!is_allowed(&secondary), String::new));
     assert_eq!(
-        client(&primary).read("/v1/acl/policy/name/ops").expect("failed to read the policy")["ID"],
+        primary.client().read("/v1/acl/policy/name/ops").expect("failed to read the policy")["ID"],
         policy["ID"]
     );
     wait_for_token(&primary, &leaked, false);
@@ -130,11 +100,12 @@ fn a_restore_that_is_killed_changes_everything_or_nothing_and_can_be_repeated() 
     let operator = Operator::new();
     let mut cluster = operator.form(1);
     let names: Vec<String> = (0..POLICIES).map(|number| format!("large-{number}")).collect();
-    let create = |name| put(&cluster, "/v1/acl/policy", &json!({ "Name": name, "Rules": "#".repeat(60_000) }));
+    let create =
+        |name| put(&cluster.client(), "/v1/acl/policy", &json!({ "Name": name, "Rules": "#".repeat(60_000) })).json();
     names.iter().for_each(|name| drop(create(name)));
     let backup = operator.save(&cluster, "full.snap");
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let restored = || {
         let policies = client.read("/v1/acl/policies").expect("failed to list the policies").to_string();
         policies.matches("large-").count()

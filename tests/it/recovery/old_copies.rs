@@ -144,7 +144,7 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
 
     let put = |cluster: &Cluster, path: &str, body: Value| {
-        let response = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(&body));
+        let response = cluster.client().send("PUT", path, Some(&body));
         let response = response.expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
         response.json()
@@ -156,7 +156,7 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
         put(cluster, "/v1/carrack/revocation", json!({ "SerialNumber": serial, "NotAfter": token["ExpirationTime"] }))
     };
     let wait_until_revoked = |serial: &str| {
-        let client = secondary.any().client().with_token(&secondary.token);
+        let client = secondary.client();
         wait::until("the secondary to replicate the revocation", || {
             let response = client.read(&format!("/v1/carrack/revocation?stale&serial={serial}"))?;
             wait::holds(response["Revoked"] == true, || response.to_string())
@@ -257,7 +257,7 @@ fn rotate_both(primary: &Cluster, secondary: &Cluster, activation: u64) {
     primary.carrack(&["ca", "rotate", "--yes"]).expect_output();
     for cluster in [primary, secondary] {
         wait::until(&format!("activation {activation} in both datacenters"), || {
-            let client = cluster.any().client().with_token(&cluster.token);
+            let client = cluster.client();
             let ca = client.send("GET", "/v1/carrack/ca", None)?;
             wait::holds(ca.status == 200 && ca.json()["Activation"] == activation, || ca.body.clone())
         });
@@ -341,7 +341,7 @@ fn wipe_and_rejoin(cluster: &mut Cluster, name: &str) {
 /// Creates a token for the service `web`, and returns its accessor and secret.
 fn create_token(cluster: &Cluster) -> (String, String) {
     let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let created = wait::until("a token", || {
         let created = client.send("PUT", "/v1/acl/token", Some(&body))?;
         wait::holds(created.status == 200, || created.body.clone()).map(|()| created)

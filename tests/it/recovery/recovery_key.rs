@@ -3,7 +3,7 @@
 use std::fs;
 
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
-use carrack_tests::{cluster::Cluster, wait};
+use carrack_tests::{cluster::Cluster, roots, wait};
 
 #[test]
 fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
@@ -18,7 +18,7 @@ fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
         Cluster::builder(1).flags(&[trust_domain.as_slice(), &["--recovery-recipient", &recipient]].concat()).form();
     let output = lost.carrack(&["ca", "export", "--out", &export_path]).expect_output();
     assert!(output.contains(&recipient), "{output}");
-    let trusted = lost.carrack(&["ca", "roots", "--pem"]).expect_output();
+    let trusted = roots::bundle_pem(&lost);
     drop(lost);
 
     let sealed = fs::read(export.join("root.key.age")).expect("failed to read the exported root key");

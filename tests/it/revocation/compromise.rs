@@ -73,9 +73,7 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     assert!(members.as_array().is_some_and(|all| all.iter().all(|member| member["NodeName"] != "b")), "{members}");
     let issuers = cluster.carrack(&["ca", "revoked", "--format", "json"]).expect_json();
     // The revocation record is deleted together with its root. On a slow machine that may already have happened.
-    let is_root_removed = roots::certificates(&cluster.any().client().with_token(&cluster.token), BUNDLE)
-        .iter()
-        .all(|(_, root)| root != former);
+    let is_root_removed = roots::certificates(&cluster.client(), BUNDLE).iter().all(|(_, root)| root != former);
     assert!(issuers[0]["Reason"] == "stolen" || is_root_removed, "{issuers}");
 
     let id = wait_for_compromise_rotation(&cluster);
@@ -100,7 +98,7 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
     let mut primary = Cluster::builder(1).wan(&wan).form();
     let _secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let client = primary.any().client().with_token(&primary.token);
+    let client = primary.client();
     let [(true, former)] = &roots::certificates(&client, BUNDLE)[..] else { panic!("expected one active root") };
     primary.carrack(&["ca", "halt"]).expect_output();
     primary.start_joining("b");
@@ -130,7 +128,7 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
 #[test]
 fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
     let cluster = Cluster::form(2);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let [(true, first)] = &roots::certificates(&client, BUNDLE)[..] else { panic!("expected one active root") };
     expect_leaf(&client, "web");
     let id = rotate(&cluster, &[]);
@@ -165,7 +163,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let wan = Wan::new(std::time::Duration::from_millis(5));
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(2).secondary("dc2", &primary).form();
-    let client = secondary.any().client().with_token(&secondary.token);
+    let client = secondary.client();
     let [(true, former)] = &roots::certificates(&client, BUNDLE)[..] else { panic!("expected one active root") };
     let server_ca = || ca_status(secondary.any(), &secondary.token).map(|status| status["ServerRoots"].to_string());
     let former_server_ca =
@@ -174,11 +172,11 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
 
     // A server name is looked up only in the given datacenter, and only the secondary has a server `b`.
     let by_name = serde_json::json!({ "Datacenter": "dc1", "NodeName": "b" });
-    let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
+    let refused = primary.client().send("PUT", SERVER_REVOCATION, Some(&by_name));
     assert_eq!(refused.as_ref().map(|response| response.status).ok(), Some(404), "{refused:?}");
 
     let by_name = serde_json::json!({ "Datacenter": "dc2", "NodeName": "b" });
-    let first = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
+    let first = primary.client().send("PUT", SERVER_REVOCATION, Some(&by_name));
     let first = first.expect("the HTTP request failed").json();
     assert_eq!((&first["NodeID"], first["Issuers"].as_array().map(Vec::len)), (&2.into(), Some(1)), "{first}");
 
@@ -193,7 +191,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let last = primary.carrack(&["ca", "revoke", "--server", "dc2/2", "--format", "json"]).expect_json();
     assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");
     for cluster in [&primary, &secondary] {
-        wait_for_bundle_without(&cluster.any().client().with_token(&cluster.token), &[former]);
+        wait_for_bundle_without(&cluster.client(), &[former]);
     }
 
     let output = secondary.carrack(&["ca", "revoke", "--server", "2"]).expect_output();
@@ -209,7 +207,7 @@ fn concurrent_server_ca_rotations_after_a_removal_create_one_root_and_all_succee
 
     let barrier = std::sync::Barrier::new(CLIENTS);
     let body = serde_json::json!({ "RemovedNodeID": 2 });
-    let clients = [(); CLIENTS].map(|()| cluster.any().client().with_token(&cluster.token));
+    let clients = [(); CLIENTS].map(|()| cluster.client());
     let request_rotation = |client: Http| {
         barrier.wait();
         let response =

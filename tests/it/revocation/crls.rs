@@ -13,8 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_tests::{cluster::Cluster, http::Http, openssl::openssl, renewal::Renewal, server::Server, wait};
-use serde_json::Value;
+use carrack_tests::{cluster::Cluster, json::text, openssl::openssl, renewal::Renewal, server::Server, wait};
 use tempfile::{NamedTempFile, TempDir};
 
 // The results that `openssl verify` prints.
@@ -36,13 +35,13 @@ impl Leaf {
     fn issue(server: &Server, token: &str, service: &str) -> Self {
         let client = server.client().with_token(token);
         let leaf = wait::until("a certificate", || client.read(&format!("/v1/agent/connect/ca/leaf/{service}")));
-        let serial = text(&leaf["SerialNumber"]);
+        let serial = text(&leaf["SerialNumber"]).to_owned();
         let records =
             wait::until("the issuance record", || client.read(&format!("/v1/carrack/leaves?serial={serial}")));
 
         let file = NamedTempFile::new().expect("failed to create a temporary file");
-        write(file.path(), &text(&leaf["CertPEM"]));
-        Self { serial, issuer: text(&records["Leaves"][0]["Issuer"]), file }
+        write(file.path(), text(&leaf["CertPEM"]));
+        Self { serial, issuer: text(&records["Leaves"][0]["Issuer"]).to_owned(), file }
     }
 }
 
@@ -98,35 +97,17 @@ fn subscribe(cluster: &Cluster, directory: &Path) -> (Renewal, Verifier) {
 /// Waits until the datacenter has exactly one subscriber, which has loaded the current CRLs. Returns its ID.
 #[track_caller]
 fn wait_for_acknowledgement(cluster: &Cluster) -> String {
-    let client = client(cluster);
+    let client = cluster.client();
     wait::until("the subscriber's acknowledgement", || {
         let all = client.read("/v1/carrack/crl/subscribers")?;
-        wait::holds(all[0]["IsCurrent"] == true && all[1].is_null(), || all.to_string()).map(|()| text(&all[0]["ID"]))
+        wait::holds(all[0]["IsCurrent"] == true && all[1].is_null(), || all.to_string())
+            .map(|()| text(&all[0]["ID"]).to_owned())
     })
-}
-
-/// Waits until the status has a problem with this code whose message contains `phrase`.
-#[track_caller]
-fn wait_for_problem(cluster: &Cluster, code: &str, phrase: &str) {
-    wait::until(&format!("the problem {code} with `{phrase}`"), || {
-        let problems = cluster.any().status(&cluster.token)?["ProblemDetails"].take();
-        let is_expected = |problem: &Value| problem["Code"] == code && problem.to_string().contains(phrase);
-        wait::holds(problems.as_array().into_iter().flatten().any(is_expected), || problems.to_string())
-    });
 }
 
 #[track_caller]
 fn assert_contains(text: &str, phrase: &str) {
     assert!(text.contains(phrase), "expected `{phrase}` in: {text}");
-}
-
-fn client(cluster: &Cluster) -> Http {
-    cluster.any().client().with_token(&cluster.token)
-}
-
-#[track_caller]
-fn text(value: &Value) -> String {
-    value.as_str().expect("expected a JSON string").to_owned()
 }
 
 fn temporary_directory() -> TempDir {

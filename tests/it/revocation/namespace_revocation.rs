@@ -5,7 +5,7 @@ use carrack_tests::{cluster::Cluster, wait};
 
 /// Issues a certificate for the service `cart` in a namespace, and returns its serial number.
 fn issue(cluster: &Cluster, namespace: &str) -> String {
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let path = format!("/v1/agent/connect/ca/leaf/cart?ns={namespace}");
     let leaf = wait::until("the namespace to be replicated", || client.read(&path));
 

@@ -8,6 +8,7 @@ use carrack_tests::{
     cluster::Cluster,
     leaf::LeafFiles,
     openssl::openssl,
+    roots,
     rotation::{rotate, wait_until_over},
     status::{trust_problems, wait_for_trust_problems},
     wait,
@@ -23,13 +24,12 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
         let issue = |service: &str| {
             cluster.wait_until_all_issue();
             let leaf = LeafFiles::generate(&cluster, service, directory.path());
-            let roots = cluster.any().client().read("/v1/connect/ca/roots").unwrap();
-            (roots["ActiveRootID"].as_str().unwrap().to_owned(), leaf)
+            (roots::active_id(&cluster), leaf)
         };
         let rotate = || assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
         let revoke = |root: &str| cluster.carrack(&["ca", "revoke", "--root", root, "--force"]);
         let is_accepted = |leaf: &LeafFiles| {
-            fs::write(&leaf.roots, cluster.carrack(&["ca", "roots", "--pem"]).expect_output()).unwrap();
+            fs::write(&leaf.roots, roots::bundle_pem(&cluster)).unwrap();
             openssl(&["verify", "-CAfile", &leaf.roots, "-untrusted", &leaf.chain, &leaf.leaf]).0 == Some(0)
         };
 

@@ -11,7 +11,7 @@ use carrack_tests::{
     rotation::{ca_status, rotate, wait_until_over},
     server::Start,
     status::{trust_problems, wait_for_trust_problems},
-    wait,
+    tokens, wait,
     wan::Wan,
 };
 use serde_json::{Value, json};
@@ -73,9 +73,8 @@ fn a_secondary_revokes_without_the_primary_and_forwards_that_after_a_restart() {
 fn a_tokens_certificates_are_revoked_in_every_datacenter_and_an_unreached_one_is_named() {
     let (wan, primary, secondary) = federation();
     let create_token = || {
-        let token =
-            primary.carrack(&["acl", "token", "create", "--service-identity", "api", "--format", "json"]).expect_json();
-        let secret = token["SecretID"].as_str().unwrap();
+        let token = tokens::create_with_cli(&primary, &["--service-identity", "api"]);
+        let secret = tokens::secret(&token);
         let leaves = [&primary, &secondary].map(|cluster| expect_leaf(&client(cluster, secret), "api"));
         (token["AccessorID"].as_str().unwrap().to_owned(), leaves)
     };
@@ -169,7 +168,7 @@ fn a_login_token_is_extended_only_with_what_the_current_binding_rules_grant() {
 
     // With a longer `LeafCertTTL`, each login token's expiry is due to be extended when it gets its next certificate.
     cluster.carrack(&["ca", "config", "LeafCertTTL=2h"]).expect_output();
-    let holder = |login: &Value| client(&cluster, login["SecretID"].as_str().unwrap());
+    let holder = |login: &Value| client(&cluster, tokens::secret(login));
     expect_leaf(&holder(&excluded), "api");
     expect_leaf(&holder(&admitted), "web");
 
@@ -215,8 +214,8 @@ fn an_agent_of_a_busy_secondary_refuses_a_stale_token() {
 
     let directory = tempfile::tempdir().unwrap();
     let agent = Agent::join(&secondary, "n1", directory.path());
-    let create = ["acl", "token", "create", "--local", "--policy", "global-management", "--format", "json"];
-    let local = client(&secondary, secondary.carrack(&create).expect_json()["SecretID"].as_str().unwrap());
+    let local_token = tokens::create_with_cli(&secondary, &["--local", "--policy", "global-management"]);
+    let local = client(&secondary, tokens::secret(&local_token));
     let workload = agent.client().with_token(&primary.token);
     expect_leaf(&workload, "web");
 

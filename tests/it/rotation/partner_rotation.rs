@@ -82,7 +82,7 @@ fn the_wait_is_shown_and_can_be_skipped_and_rollbacks_do_not_wait() {
 
     // Issue a leaf under the current root, so that the root stays in the trust bundle after it retires and a rollback
     // is possible.
-    expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
+    expect_leaf(&cluster.client(), "web");
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &["--skip-partner-wait"])), "finished");
 
     cluster.carrack(&["ca", "rollback"]).expect_output();
@@ -129,7 +129,7 @@ fn a_polled_secondary_delays_rotations_in_the_primary() {
 #[test]
 fn a_revoked_issuer_names_the_remaining_steps_and_its_rotation_does_not_wait() {
     let cluster = Cluster::builder(1).flags(&POLLED).form();
-    expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
+    expect_leaf(&cluster.client(), "web");
     let ca = cluster.carrack(&["status", "--format", "json"]).expect_json()["Ca"].take();
     let text = |value: &Value| value.as_str().expect("the ID is not a string").to_owned();
     let root = text(&ca["ActiveRootId"]);

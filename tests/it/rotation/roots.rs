@@ -102,7 +102,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
 
     // The leader finishes the rollback in a separate step, after it has activated the previous root.
     let ca_status = wait::until("the rollback to finish", || {
-        let ca_status = cluster.any().client().with_token(&cluster.token).read(&format!("{STATUS}?consistent"))?;
+        let ca_status = cluster.client().read(&format!("{STATUS}?consistent"))?;
         wait::holds(ca_status["Rotation"].is_null(), || ca_status.to_string()).map(|()| ca_status)
     });
     assert_eq!(
@@ -117,7 +117,7 @@ fn a_rotation_completes_in_two_datacenters() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let client = secondary.any().client().with_token(&secondary.token);
+    let client = secondary.client();
     let [(true, former)] = &roots::certificates(&client, BUNDLE)[..] else {
         panic!("expected exactly one root, which is active")
     };
@@ -161,7 +161,7 @@ fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
     };
 
     // Issue a leaf under the first root, so that the root stays in the trust bundle after a rotation.
-    expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
+    expect_leaf(&cluster.client(), "web");
     let first = active();
     let finished = rotate(&cluster, &[]);
     assert_eq!(wait_until_over(&cluster, finished), "finished");

@@ -11,14 +11,15 @@ use carrack_tests::{
     in_process::{Datacenter, until},
     leaf::expect_leaf,
     server::Start,
-    wait,
+    status::wait_for_problem_on,
+    tokens, wait,
 };
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::task::block_in_place;
 
 fn server_roots(cluster: &Cluster) -> Result<Vec<Value>, String> {
-    let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca")?;
+    let status = cluster.client().read("/v1/carrack/ca")?;
     status["ServerRoots"].as_array().cloned().ok_or_else(|| status.to_string())
 }
 
@@ -96,10 +97,7 @@ fn revoking_a_server_replaces_the_server_ca_root_once() {
     assert_eq!(wait_until_replaced(&cluster, 2), after, "a repeated revocation replaced the new root");
 
     cluster.server("c").start(Start::Again);
-    wait::until("c to report its removal", || {
-        let status = cluster.server("c").status(&token)?["Problems"].to_string();
-        wait::holds(status.contains("was removed"), || status.clone())
-    });
+    wait_for_problem_on(cluster.server("c"), &token, "server_removed", "was removed");
     let listed = cluster.server("a").carrack(&token, &["members", "list"]).expect_output();
     assert!(!listed.contains(" c "), "{listed}");
 }
@@ -112,7 +110,7 @@ async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
     let created = block_in_place(|| node.client().send("PUT", "/v1/acl/bootstrap", None))
         .expect("the server did not respond")
         .json();
-    let token = created["SecretID"].as_str().expect("the ACL bootstrap response has no SecretID");
+    let token = tokens::secret(&created);
 
     node.stop().await;
     node.clock.set_ahead(ELEVEN_YEARS);

@@ -13,9 +13,10 @@ use std::fs;
 use carrack_tests::{
     cluster::Cluster,
     file_program::{FileProgram, TlsPeer},
-    http::Http,
+    json::{elements, text},
     leaf::leaf_path,
-    roots::BUNDLE,
+    roots,
+    status::problem_messages,
     wait,
 };
 use serde_json::Value;
@@ -24,44 +25,19 @@ use tempfile::NamedTempFile;
 const ACCEPTS_REVOKED: &str = "party_accepts_revoked";
 const REJECTS_VALID: &str = "party_rejects_valid";
 
-fn client(cluster: &Cluster) -> Http {
-    cluster.any().client().with_token(&cluster.token)
-}
-
 #[track_caller]
 fn read(cluster: &Cluster, path: &str) -> Value {
-    let client = client(cluster);
+    let client = cluster.client();
     wait::until(path, || client.read(path))
 }
 
-fn elements(array: &Value) -> &[Value] {
-    array.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-#[track_caller]
-fn text(value: &Value) -> String {
-    value.as_str().expect("expected a JSON string").to_owned()
-}
-
-fn active_root(cluster: &Cluster) -> String {
-    text(&read(cluster, BUNDLE)["ActiveRootID"])
-}
-
 fn is_in_bundle(cluster: &Cluster, root_id: &str) -> bool {
-    let bundle = read(cluster, BUNDLE);
-    elements(&bundle["Roots"]).iter().any(|root| root["ID"] == root_id)
+    roots::ids(cluster).iter().any(|id| id == root_id)
 }
 
 fn open_waits(cluster: &Cluster) -> Vec<Value> {
     let status = read(cluster, "/v1/carrack/ca");
     elements(&status["OpenWaits"]).to_vec()
-}
-
-/// Returns the messages of the status problems with this code, one per line.
-fn problem_messages(cluster: &Cluster, code: &str) -> String {
-    let status = read(cluster, "/v1/carrack/status");
-    let problems = elements(&status["ProblemDetails"]).iter().filter(|problem| problem["Code"] == code);
-    problems.map(|problem| text(&problem["Message"]) + "\n").collect()
 }
 
 #[track_caller]
@@ -111,7 +87,7 @@ fn issue_peer(cluster: &Cluster, service: &str) -> TlsPeer {
     let leaf = read(cluster, &leaf_path(service));
     let key_and_chain = format!("{}\n{}", text(&leaf["PrivateKeyPEM"]), text(&leaf["CertPEM"]));
 
-    let roots = cluster.carrack(&["ca", "roots", "--pem"]).expect_output();
+    let roots = roots::bundle_pem(cluster);
     TlsPeer { roots, key_and_chain }
 }
 
@@ -124,10 +100,7 @@ fn handshake(client: &TlsPeer, program: &FileProgram) -> Result<(), String> {
 #[track_caller]
 fn wait_until_renewed(cluster: &Cluster, program: &FileProgram) {
     wait::until("the program to load a certificate under the active root", || {
-        let bundle = read(cluster, BUNDLE);
-        let active = elements(&bundle["Roots"]).iter().find(|root| root["Active"] == true);
-        let roots = text(&active.ok_or("no root is active")?["RootCert"]);
-
+        let roots = roots::active_pem(&cluster.client());
         let key_and_chain = program.loaded()?.key_and_chain;
         handshake(&TlsPeer { roots, key_and_chain }, program)
     });

@@ -6,12 +6,12 @@ use carrack_tests::{
     http::{put, runtime},
     oidc::{Behavior, Endpoint, Fault},
     platform::Platform,
-    wait,
+    tokens, wait,
 };
 use futures::future::try_join_all;
 use serde_json::json;
 
-use super::{CALLBACK, Fixture, expect_ok, expect_provider_unavailable, post, text};
+use super::{CALLBACK, Fixture, expect_ok, expect_provider_unavailable, post};
 
 const REQUESTS_PER_SECOND: usize = 20;
 const PROVIDER_CALLS_MAX: usize = 16;
@@ -70,7 +70,7 @@ fn calls_to_a_hanging_provider_are_bounded_and_time_out() {
         assert_eq!(hanging_calls(), PROVIDER_CALLS_MAX);
 
         expect_workload_login(&fixture);
-        client.with_token(text(&token["SecretID"])).read("/v1/acl/token/self").unwrap();
+        client.with_token(tokens::secret(&token)).read("/v1/acl/token/self").unwrap();
     });
 
     expect_ok(&fixture.sign_in_with("sso", Behavior::default()));

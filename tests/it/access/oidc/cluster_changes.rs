@@ -8,12 +8,12 @@ use carrack_tests::{
     needles::{Needles, files},
     oidc::{CLIENT_SECRET, Endpoint, MockProvider},
     server::Start,
-    wait,
+    tokens, wait,
     wan::Wan,
 };
 use serde_json::json;
 
-use super::{CALLBACK, CLIENT_NONCE, Fixture, expect_ok, expect_refusal, id_token_with, post, text};
+use super::{CALLBACK, CLIENT_NONCE, Fixture, expect_ok, expect_refusal, id_token_with, post};
 
 #[test]
 fn a_server_that_joins_later_finishes_a_sign_in_and_no_secret_is_exposed() {
@@ -59,9 +59,8 @@ fn revoking_a_server_names_the_client_secret_that_it_could_read() {
 
 /// Returns the secret of a new token with `acl:read`.
 fn create_acl_reader(fixture: &Fixture) -> String {
-    put(&fixture.admin(), "/v1/acl/policy", &json!({ "Name": "reader", "Rules": r#"acl = "read""# }));
-    let token = put(&fixture.admin(), "/v1/acl/token", &json!({ "Policies": [{ "Name": "reader" }] }));
-    text(&token.json()["SecretID"]).to_owned()
+    let token = tokens::create_with_rules(&fixture.admin(), "reader", r#"acl = "read""#);
+    tokens::secret(&token).to_owned()
 }
 
 /// Stops the servers, and searches their logs, their data directories and `responses`.
@@ -125,16 +124,16 @@ fn a_secondary_accepts_tokens_from_the_primary_and_creates_local_ones() {
     expect_refusal(&secondary.post(CALLBACK, &callback), 403, "State was modified");
 
     let global = expect_ok(&primary.post(CALLBACK, &callback));
-    let client = secondary.admin().with_token(text(&global["SecretID"]));
+    let client = secondary.admin().with_token(tokens::secret(&global));
     let replicated = wait::until("the token to replicate", || client.read("/v1/acl/token/self"));
     assert_eq!(replicated["Person"]["Name"], "alice@example.com");
 
     // After a switchover, a saved login or a UI session logs out at a secondary like this.
     expect_ok(&post(&client, "/v1/acl/logout", &json!({})));
-    let at_primary = primary.admin().with_token(text(&global["SecretID"]));
+    let at_primary = primary.admin().with_token(tokens::secret(&global));
     expect_refusal(&post(&at_primary, "/v1/acl/logout", &json!({})), 403, "ACL not found");
 
     let local = expect_ok(&secondary.sign_in("sso"));
     assert_eq!(local["Local"], true);
-    expect_ok(&post(&secondary.admin().with_token(text(&local["SecretID"])), "/v1/acl/logout", &json!({})));
+    expect_ok(&post(&secondary.admin().with_token(tokens::secret(&local)), "/v1/acl/logout", &json!({})));
 }

@@ -1,10 +1,10 @@
 //! The token of a sign-in: its lifetime, its person, and the namespace that binding rules select.
 
-use carrack_tests::http::put;
+use carrack_tests::{http::put, json::text};
 use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::{AUTH_URL, CALLBACK, Fixture, auth_url_request, expect_ok, expect_refusal, person_with, text};
+use super::{AUTH_URL, CALLBACK, Fixture, auth_url_request, expect_ok, expect_refusal, person_with};
 
 #[test]
 fn binding_rules_decide_the_token_of_a_sign_in() {

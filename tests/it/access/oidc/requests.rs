@@ -3,12 +3,14 @@
 use carrack_tests::{
     cluster::Cluster,
     http::put,
+    json::text,
     oidc::{CLI_REDIRECT_URI, Endpoint, patched},
     platform::Platform,
+    tokens,
 };
 use serde_json::{Value, json};
 
-use super::{AUTH_URL, CALLBACK, Fixture, auth_url_request, expect_ok, expect_refusal, post, text};
+use super::{AUTH_URL, CALLBACK, Fixture, auth_url_request, expect_ok, expect_refusal, post};
 
 #[test]
 fn invalid_sign_in_requests_and_bare_id_tokens_are_refused() {
@@ -139,7 +141,7 @@ fn check_callback_fields(fixture: &Fixture) {
 
 fn check_stale_token_is_ignored(fixture: &Fixture) {
     let token = expect_ok(&fixture.sign_in("sso"));
-    let client = fixture.admin().with_token(text(&token["SecretID"]));
+    let client = fixture.admin().with_token(tokens::secret(&token));
     expect_ok(&post(&client, "/v1/acl/logout", &json!({})));
 
     client.read("/v1/carrack/oidc/methods").expect("failed to list the auth methods");

@@ -2,13 +2,13 @@
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Http, HttpResponse, put},
+    http::{Http, HttpResponse, get, put},
     server::Server,
-    tokens::team_administrator,
+    tokens::{self, team_administrator},
 };
 use serde_json::json;
 
-use super::{csrf_token, from_own_page, get, sign_in};
+use super::{csrf_token, from_own_page, sign_in};
 
 const ACME_CREDENTIALS: &str = "/v1/carrack/acme/credentials";
 
@@ -57,7 +57,7 @@ fn create_once(browser: &Http, action: &str, fields: &str, secret_name: &str) ->
 #[test]
 fn a_form_creates_one_token_and_never_discloses_its_stored_secret() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     put(&operator, "/v1/carrack/acl/token-secrets", &json!({ "Readable": true }));
     let team = team_administrator(&operator);
     let browser = browser(cluster.any(), team.token().unwrap());
@@ -90,7 +90,7 @@ fn a_form_creates_one_token_and_never_discloses_its_stored_secret() {
 #[test]
 fn concurrent_and_repeated_forms_create_one_acme_credential() {
     let cluster = Cluster::form(1);
-    let team = team_administrator(&cluster.any().client().with_token(&cluster.token));
+    let team = team_administrator(&cluster.client());
     let browser = browser(cluster.any(), team.token().unwrap());
     let new_form = || format!("form-id={}&service=web", form_id(&get(&browser, "/ui/access/acme?new=true")));
 
@@ -116,12 +116,12 @@ fn concurrent_and_repeated_forms_create_one_acme_credential() {
 #[test]
 fn changing_credentials_needs_acl_write_in_their_namespace() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let credential = put(&operator, "/v1/carrack/acme/credential", &json!({ "Service": "web" })).json();
     put(&operator, "/v1/acl/policy", &json!({ "Name": "reader", "Rules": r#"acl = "read""# }));
-    let token = put(&operator, "/v1/acl/token", &json!({ "Policies": [{ "Name": "reader" }] })).json();
+    let token = tokens::create(&operator, &json!({ "Policies": [{ "Name": "reader" }] }));
 
-    let reader = browser(cluster.any(), token["SecretID"].as_str().unwrap());
+    let reader = browser(cluster.any(), tokens::secret(&token));
     for page in ["/ui/access", "/ui/access/acme"].map(|path| get(&reader, path)) {
         assert!(page.status == 200 && !page.body.contains("delete-") && !page.body.contains(">New "), "{}", page.body);
     }

@@ -2,13 +2,13 @@
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Http, HttpResponse, put},
+    http::{Http, HttpResponse, get, put},
     oidc::{MockProvider, query_parameters},
     server::Server,
 };
 use serde_json::json;
 
-use super::{csrf_token, from_own_page, get, sign_in};
+use super::{csrf_token, from_own_page, sign_in};
 
 const START: &str = "/ui/oidc/start?method=sso";
 const SESSION_COOKIE: &str = "carrack-dc1=";
@@ -17,7 +17,7 @@ const PROXY_CALLBACK: &str = "https://ca.example/ui/oidc/callback";
 
 /// Creates the auth method `sso`, which grants a service identity in each of the new `namespaces`.
 fn configure_provider(cluster: &Cluster, namespaces: &[&str]) -> MockProvider {
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let provider = MockProvider::start();
 
     let mut method = provider.method("sso");

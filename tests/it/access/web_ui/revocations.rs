@@ -3,12 +3,13 @@
 use carrack_tests::{
     cluster::Cluster,
     http::{Http, put},
+    json::text,
     tokens::team_administrator,
     wait,
 };
 use serde_json::{Value, json};
 
-use super::search::{browser_for, issue, listed_serials, submit, text};
+use super::search::{browser_for, issue, listed_serials, submit};
 
 const SEARCH: &str = "/ui/revocations?search=";
 
@@ -22,7 +23,7 @@ fn acknowledge_crls(operator: &Http, expires_at: &Value) {
 #[test]
 fn a_revocation_names_a_verifier_until_it_has_loaded_the_crl() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let browser = browser_for(&cluster, &operator);
     assert!(submit(&browser, SEARCH, "").contains("No certificate is revoked"));
 
@@ -57,7 +58,7 @@ fn a_revocation_names_a_verifier_until_it_has_loaded_the_crl() {
 #[test]
 fn a_revoked_issuer_is_listed_and_its_certificates_are_reported_as_revoked() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let browser = browser_for(&cluster, &operator);
 
     let leaf = issue(&operator, "web");

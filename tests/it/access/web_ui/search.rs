@@ -4,7 +4,8 @@ use std::fs;
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Http, put},
+    http::{Http, get, put},
+    json::text,
     openssl::expect_openssl,
     tokens::team_administrator,
     wait,
@@ -12,7 +13,7 @@ use carrack_tests::{
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use super::{from_own_page, get, sign_in};
+use super::{from_own_page, sign_in};
 
 /// Returns a browser that is signed in with the token of an API client.
 pub(super) fn browser_for(cluster: &Cluster, client: &Http) -> Http {
@@ -38,15 +39,10 @@ pub(super) fn issue(client: &Http, service: &str) -> Value {
     wait::until("a certificate", || client.read(&format!("/v1/agent/connect/ca/leaf/{service}")))
 }
 
-#[track_caller]
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().expect("expected a JSON string")
-}
-
 #[test]
 fn pasted_ids_find_a_certificate_only_for_users_who_may_list_it() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let team = team_administrator(&operator);
     let [operator_browser, team_browser] = [&operator, &team].map(|client| browser_for(&cluster, client));
 
@@ -92,7 +88,7 @@ fn pasted_ids_find_a_certificate_only_for_users_who_may_list_it() {
 #[test]
 fn partial_names_and_covered_dns_names_find_a_service() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let browser = browser_for(&cluster, &operator);
 
     for (service, name) in [("checkout", "*.shop.internal"), ("check", "health.internal")] {

@@ -3,13 +3,13 @@
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::{Http, put},
+    http::{Http, get, put},
     tokens::team_administrator,
     wait,
 };
 use serde_json::json;
 
-use super::{csrf_token, from_own_page, get, sign_in};
+use super::{csrf_token, from_own_page, sign_in};
 
 fn signed_in(cluster: &Cluster, api: &Http) -> Http {
     let session = sign_in(cluster.any(), api.token().expect("the client has no token"));
@@ -48,7 +48,7 @@ fn write_intention(api: &Http, source: &str, destination: &str, action: &str) {
 #[test]
 fn a_namespace_administrator_sees_its_own_services_and_allows_a_denied_caller() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let team = team_administrator(&operator);
     let browser = signed_in(&cluster, &team);
     assert_contains(&page(&browser, "/ui/services"), "No services yet");
@@ -106,7 +106,7 @@ fn assert_administrator_is_confined(team: &Http, payroll_serial: &str) {
 #[test]
 fn many_services_are_paginated_and_their_intentions_default_to_a_list() {
     let cluster = Cluster::form(1);
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let browser = signed_in(&cluster, &operator);
 
     write_intention(&operator, "db", "backup", "deny");
@@ -137,7 +137,7 @@ fn many_services_are_paginated_and_their_intentions_default_to_a_list() {
 fn a_namespace_administrator_sees_the_instances_and_denials_of_its_own_services() {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().unwrap();
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let team = team_administrator(&operator);
     let browser = signed_in(&cluster, &team);
     let agent = Agent::join(&cluster, "host-1", directory.path());

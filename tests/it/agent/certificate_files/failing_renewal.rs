@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use carrack_tests::{agent::Agent, cluster::Cluster, openssl::expect_openssl, renewal::Renewal, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, openssl::expect_openssl, renewal::Renewal, roots, tokens, wait};
 
 use super::rotate;
 
@@ -14,9 +14,8 @@ fn roots_are_updated_and_reloaded_after_the_token_is_deleted() {
     let read = |name: &str| fs::read_to_string(path(name)).map_err(|error| format!("{name}: {error}"));
     let hook = |writer: &str| format!("cp {0}/roots.pem {0}.loaded", path(writer));
 
-    let token =
-        cluster.carrack(&["acl", "token", "create", "--service-identity", "web", "--format", "json"]).expect_json();
-    let secret = token["SecretID"].as_str().unwrap();
+    let token = tokens::create_with_cli(&cluster, &["--service-identity", "web"]);
+    let secret = tokens::secret(&token);
     let password_file = path("password");
     fs::write(path("token"), secret).unwrap();
     fs::write(&password_file, "secret").unwrap();
@@ -49,11 +48,11 @@ fn roots_are_updated_and_reloaded_after_the_token_is_deleted() {
     assert_eq!(other.any().carrack(secret, &arguments).code, Some(1));
     assert_eq!(read("restarted/roots.pem").unwrap(), old_roots);
 
-    let old_root = cluster.any().client().read("/v1/connect/ca/roots").unwrap()["ActiveRootID"].take();
+    let old_root = roots::active_id(&cluster);
     cluster.carrack(&["acl", "token", "delete", token["AccessorID"].as_str().unwrap()]).expect_output();
     rotate(&cluster);
-    cluster.carrack(&["ca", "revoke", "--root", old_root.as_str().unwrap(), "--force"]).expect_output();
-    let new_roots = cluster.carrack(&["ca", "roots", "--pem"]).expect_output();
+    cluster.carrack(&["ca", "revoke", "--root", &old_root, "--force"]).expect_output();
+    let new_roots = roots::bundle_pem(&cluster);
     let _restarted = start_renewal("restarted");
 
     for writer in writers {

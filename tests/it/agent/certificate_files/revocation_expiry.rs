@@ -11,7 +11,7 @@ fn revoke_for_one_minute(cluster: &Cluster, leaf: &Value) {
     let until = SystemClock.now().plus(Duration::from_secs(60));
     let body = json!({ "SerialNumber": leaf["SerialNumber"], "NotAfter": until.to_string() });
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let response = client.send("PUT", "/v1/carrack/revocation", Some(&body)).expect("the HTTP request failed");
     assert_eq!(response.status, 200, "{}", response.body);
 }
@@ -29,7 +29,7 @@ fn check_revoked_until_expiry(cluster: &Cluster, leaf: &Value) -> Result<(), Str
 fn an_early_expiry_time_does_not_shorten_the_revocation_of_a_secondarys_certificate() {
     let primary = Cluster::form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let client = secondary.any().client().with_token(&secondary.token);
+    let client = secondary.client();
     let [first, second] = ["api", "web"].map(|service| expect_leaf(&client, service));
 
     secondary.server("a").kill();

@@ -117,7 +117,7 @@ fn after_bootstrap_a_new_token_joins_the_same_primary_under_its_new_server_ca() 
     wait_for_log(&secondary, "the token is from another primary");
 
     wait::until("the previous server CA root to be removed", || {
-        let status = primary.any().client().with_token(&primary.token).read("/v1/carrack/ca")?;
+        let status = primary.client().read("/v1/carrack/ca")?;
         wait::holds(status["ServerRoots"].as_array().map(Vec::len) == Some(1), || status.to_string())
     });
     let token = primary.federation_token("dc2");

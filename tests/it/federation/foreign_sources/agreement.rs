@@ -75,7 +75,7 @@ fn explain(federation: &Federation, source: &str, request: &[(&str, String)]) ->
     let mut url = Url::parse("http://localhost/").expect("failed to parse the URL");
     url.query_pairs_mut().extend_pairs([("source", source), ("destination", "web")]).extend_pairs(request);
     let path = format!("/v1/carrack/intention/explain?{}", url.query().expect("the URL has no query"));
-    federation.ours.any().client().with_token(&federation.ours.token).read(&path).expect("the explain request failed")
+    federation.ours.client().read(&path).expect("the explain request failed")
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
         let sources: Vec<Value> = sources.chain([json!({ "Name": marker, "Action": "allow" })]).collect();
         let entry = json!({ "Kind": "service-intentions", "Name": "web", "Sources": sources });
 
-        let server = federation.ours.any().client().with_token(&federation.ours.token);
+        let server = federation.ours.client();
         let written = server.send("PUT", "/v1/config", Some(&entry)).expect("the HTTP request failed");
         assert_eq!(written.status, 200, "{}", written.body);
         wait::until("the agent to have the entry", || wait::holds(federation.ext_authz(&marker, None)?, String::new));

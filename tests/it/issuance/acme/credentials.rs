@@ -39,7 +39,7 @@ fn revocation_needs_the_accounts_permission_or_the_certificates_key() {
     let key = CsrKey::generate();
     let (certificate, _) = leaf(&client.obtain(NAME, &key, json!({})));
 
-    let operator = cluster.any().client().with_token(&cluster.token);
+    let operator = cluster.client();
     let path = format!("/v1/acl/token/{}", credential["KeyID"].as_str().unwrap());
     let updated = operator.send("PUT", &path, Some(&json!({ "Local": true, "ServiceIdentities": [] }))).unwrap();
     assert_eq!(updated.status, 200, "{}", updated.body);

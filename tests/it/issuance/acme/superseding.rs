@@ -90,7 +90,7 @@ fn replaces_supersedes_only_a_certificate_of_the_same_credential() {
 #[test]
 fn only_the_generated_slot_form_is_reserved() {
     let cluster = Cluster::form(1);
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let csr = load::csr(&cluster, "web");
     let sign = |slot: &str| client.send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": csr, "Slot": slot }))).unwrap();
 

@@ -1,6 +1,6 @@
 //! A namespace administrator assigns DNS names under a delegated suffix.
 
-use carrack_tests::{acme::AcmeClient, cluster::Cluster, csr::CsrKey};
+use carrack_tests::{acme::AcmeClient, cluster::Cluster, csr::CsrKey, tokens};
 use serde_json::{Value, json};
 
 use super::{assert_refused, dns_names, names};
@@ -9,12 +9,12 @@ use super::{assert_refused, dns_names, names};
 fn create_shop(cluster: &Cluster) -> String {
     cluster.carrack(&["namespace", "create", "shop"]).expect_output();
 
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let put = |path: &str, body: Value| client.send("PUT", path, Some(&body)).expect("the request failed").json();
     put("/v1/acl/policy?ns=shop", json!({ "Name": "admin", "Rules": "acl = \"write\"" }));
 
     let token = put("/v1/acl/token?ns=shop", json!({ "Policies": [{ "Name": "admin" }] }));
-    token["SecretID"].as_str().expect("the token has no SecretID").to_owned()
+    tokens::secret(&token).to_owned()
 }
 
 #[test]

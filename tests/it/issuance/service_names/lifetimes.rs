@@ -14,7 +14,7 @@ fn issued_hours(cluster: &Cluster, service: &str, ttl: Option<&str>) -> u64 {
     }
 
     // A change that is replicated between signing and recording makes the request fail.
-    let client = cluster.any().client().with_token(&cluster.token);
+    let client = cluster.client();
     let signed = wait::until("a certificate", || {
         let response = client.send("PUT", "/v1/carrack/sign", Some(&body))?;
         if response.status == 200 { Ok(response.json()) } else { Err(response.body) }

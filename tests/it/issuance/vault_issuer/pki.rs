@@ -6,6 +6,7 @@ use carrack_authority::x509::CertificateFacts;
 use carrack_tests::{
     cluster::Cluster,
     csr::{self, CsrKey, San},
+    tokens,
 };
 use serde_json::{Value, json};
 
@@ -16,9 +17,8 @@ fn issue_and_plain_sign_need_assigned_names_and_permission() {
     let cluster = Cluster::form(1);
     cluster.carrack(&["service", "names", "web", "--dns", "web.internal", "--ip", "192.0.2.7"]).expect_output();
 
-    let operator = cluster.any().client().with_token(&cluster.token);
-    let grant = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let token = operator.send("PUT", "/v1/acl/token", Some(&grant)).unwrap().json();
+    let operator = cluster.client();
+    let token = tokens::create_for_service(&operator, "web");
     let post = |path: &str, body: &Value| vault_request(cluster.any(), token["SecretID"].as_str(), "POST", path, body);
 
     let key = CsrKey::generate();
@@ -55,7 +55,7 @@ fn issue_and_plain_sign_need_assigned_names_and_permission() {
 #[test]
 fn a_request_for_a_wrapped_key_is_refused() {
     let cluster = Cluster::form(1);
-    let client = cluster.any().client().with_token(&cluster.token).with_header("X-Vault-Wrap-TTL", "5m");
+    let client = cluster.client().with_header("X-Vault-Wrap-TTL", "5m");
 
     let response = client.send("POST", "/v1/pki/issue/web", Some(&json!({}))).unwrap();
 

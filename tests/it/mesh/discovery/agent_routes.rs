@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt, thread};
 use carrack_tests::{
     discovery::{Application, Datacenter, Host},
     http::Http,
-    wait,
+    tokens, wait,
 };
 use serde_json::{Value, json};
 
@@ -144,7 +144,7 @@ fn a_token_changes_only_its_own_http_registrations() {
     datacenter.run("namespace create team");
     let token = datacenter.run("acl token create --service-identity web --format json");
     let token: Value = serde_json::from_str(&token).unwrap();
-    let web = host.agent.client().with_token(token["SecretID"].as_str().unwrap());
+    let web = host.agent.client().with_token(tokens::secret(&token));
     register(&admin, json!({ "Name": "db", "Check": { "TTL": "1h" } }), 200);
     register(&admin, json!({ "Name": "db", "Namespace": "team" }), 200);
 

@@ -1,6 +1,6 @@
 //! Executing a prepared query over HTTP fails over between datacenters, and reports the ones that it cannot read.
 
-use carrack_tests::{cluster::Cluster, discovery::Datacenter, http::Http, wait};
+use carrack_tests::{cluster::Cluster, discovery::Datacenter, http::Http, tokens, wait};
 use serde_json::{Value, json};
 
 const EXECUTE: &str = "/v1/query/nearest/execute?connect=true";
@@ -51,7 +51,7 @@ fn execution_skips_a_dead_datacenter_and_never_hides_a_failure() {
     for (flags, fragment) in [("api --local", "use a global token"), ("api:dc1", "service:read")] {
         let created = dc1.run(&format!("acl token create --format json --service-identity {flags}"));
         let created: Value = serde_json::from_str(&created).unwrap();
-        assert_refused(&primary.with_token(created["SecretID"].as_str().unwrap()), 403, fragment);
+        assert_refused(&primary.with_token(tokens::secret(&created)), 403, fragment);
     }
 
     dc2.servers[0].kill();

@@ -59,7 +59,7 @@ fn create_auth_method(datacenter: &Datacenter) -> Kubernetes {
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let method = json!({ "Name": "kubernetes", "Type": "kubernetes", "Config": config });
 
-    let client = datacenter.cluster.any().client().with_token(&datacenter.cluster.token);
+    let client = datacenter.cluster.client();
     let response = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server did not respond");
     assert_eq!(response.status, 200, "{}", response.body);
 
@@ -87,6 +87,6 @@ fn create_pod(datacenter: &Datacenter) -> Host {
 }
 
 fn list(datacenter: &Datacenter, path: &str) -> Vec<Value> {
-    let client = datacenter.cluster.any().client().with_token(&datacenter.cluster.token);
+    let client = datacenter.cluster.client();
     serde_json::from_value(client.read(path).expect("the request failed")).expect("the response is not a list")
 }

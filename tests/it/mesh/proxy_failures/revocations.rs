@@ -75,7 +75,7 @@ fn an_upstream_under_a_revoked_issuer_is_disconnected() {
 
     // The status still lists the revoked issuer, so request a certificate to find out whether its replacement is
     // active.
-    let client = host.cluster.any().client().with_token(&host.cluster.token);
+    let client = host.cluster.client();
     wait::until("a certificate from the next issuer", || client.read("/v1/agent/connect/ca/leaf/web"));
     host.credential("web").serve_at(new, "new");
     greet(to_new).expect("the proxy rejected a certificate from the replacement issuer");
@@ -91,7 +91,7 @@ fn an_upstream_under_a_revoked_root_is_disconnected() {
 
     host.run("ca rotate");
     let former = wait::until("the rotation to finish", || {
-        let status = host.cluster.any().client().with_token(&host.cluster.token).read("/v1/carrack/ca?stale")?;
+        let status = host.cluster.client().read("/v1/carrack/ca?stale")?;
         status["LastRotation"]["FormerRootID"].as_str().map(str::to_owned).ok_or_else(|| status.to_string())
     });
     greet(listen).expect("the proxy rejected a certificate under a retired root that is still trusted");

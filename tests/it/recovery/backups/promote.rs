@@ -9,17 +9,26 @@ use carrack_base::{
 };
 use carrack_ports::WallClock;
 use carrack_tests::{
-    agent::Agent, backup::Operator, cluster::Cluster, command::expect_failure, http::Http, server::Start, wait,
+    agent::Agent,
+    backup::Operator,
+    cluster::Cluster,
+    command::expect_failure,
+    http::{Http, put},
+    json::text,
+    roots,
+    server::Start,
+    status::wait_for_problems,
+    tokens, wait,
 };
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{client, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token};
+use super::{new_leaf, reattach, run_json, wait_for_token};
 
 /// Checks that each host's current certificate verifies against each host's current trust bundle.
 #[track_caller]
 fn expect_handshakes(hosts: &[Http]) {
-    let leaves = Vec::from_iter(hosts.iter().map(|host| text(&new_leaf(host, "web"), "CertPEM")));
+    let leaves = Vec::from_iter(hosts.iter().map(|host| text(&new_leaf(host, "web")["CertPEM"]).to_owned()));
     for host in hosts {
         let bundle = wait::until("the roots", || host.send("GET", "/v1/agent/connect/ca/roots?pem=true", None)).body;
         let anchors = pem::decode_certificates(&bundle).expect("failed to decode the trust bundle");
@@ -54,13 +63,13 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     let mut other = Cluster::builder(1).secondary("dc3", &old).form();
     let agents = [Agent::join(&promoted, "two", directory.path()), Agent::join(&other, "three", directory.path())];
     let hosts = agents.each_ref().map(|agent| agent.client().with_token(&old.token));
-    let [valid_token, leaked] = [(); 2].map(|()| put(&old, "/v1/acl/token", &json!({})));
+    let [valid_token, leaked] = [(); 2].map(|()| tokens::create(&old.client(), &json!({})));
     old.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
-    let local = put(&other, "/v1/acl/token", &json!({ "Local": true }));
+    let local = tokens::create(&other.client(), &json!({ "Local": true }));
     wait_for_token(&promoted, &leaked, true);
     wait::until("dc2 to replicate the intention and dc3", || {
-        client(&promoted).read("/v1/connect/intentions/exact?source=web&destination=db")?;
-        let federation = client(&promoted).read("/v1/carrack/federation")?.to_string();
+        promoted.client().read("/v1/connect/intentions/exact?source=web&destination=db")?;
+        let federation = promoted.client().read("/v1/carrack/federation")?.to_string();
         wait::holds(federation.contains("dc3"), || federation)
     });
 
@@ -70,13 +79,13 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     // Only dc3 receives the deletion of the leaked token.
     wait_for_token(&other, &leaked, true);
     promoted.kill_all();
-    old.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
+    old.carrack(&["acl", "token", "delete", text(&leaked["AccessorID"])]).expect_output();
     wait_for_token(&other, &leaked, false);
 
     old.kill_all();
     promoted.servers[0].start(Start::Again);
     promoted.servers[0].wait_until_ready();
-    let first_root = roots(&promoted).remove(0);
+    let first_root = roots::ids(&promoted).remove(0);
     assert_eq!(run_json(&promoted, &["federation", "promote", "--plan"])["Promoted"], false);
     for _ in 0..2 {
         let response = run_json(&promoted, &["federation", "promote"]);
@@ -88,8 +97,8 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     }
 
     expect_failure(&promoted.any().carrack("", &["acl", "bootstrap"]), "no longer allowed");
-    let created = put(&promoted, "/v1/acl/token", &json!({}));
-    assert_eq!(roots(&promoted)[0], first_root, "the root changed before dc3 was reattached");
+    let created = tokens::create(&promoted.client(), &json!({}));
+    assert_eq!(roots::ids(&promoted)[0], first_root, "the root changed before dc3 was reattached");
 
     reattach(&mut other, "dc3", &promoted);
     let first_leaves = hosts.each_ref().map(|host| new_leaf(host, "web")["SerialNumber"].clone());
@@ -97,7 +106,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
         expect_handshakes(&hosts);
         let is_renewed =
             hosts.iter().zip(&first_leaves).all(|(host, first)| new_leaf(host, "web")["SerialNumber"] != *first);
-        wait::holds(is_renewed && roots(&other)[0] != first_root, String::new)
+        wait::holds(is_renewed && roots::ids(&other)[0] != first_root, String::new)
     });
     expect_handshakes(&hosts);
 
@@ -105,27 +114,28 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
         for (token, is_valid) in [(&valid_token, true), (&created, true), (&leaked, false)] {
             wait_for_token(cluster, token, is_valid);
         }
-        client(cluster)
+        cluster
+            .client()
             .read("/v1/connect/intentions/exact?source=web&destination=db")
             .expect("failed to read the intention");
-        assert!(roots(cluster).contains(&first_root));
+        assert!(roots::ids(cluster).contains(&first_root));
     }
     wait_for_token(&other, &local, true);
 
     old.servers[0].start(Start::Again);
     wait_for_problems(&old, |problems| problems.contains("this datacenter is fenced"));
-    assert!(client(&old).read("/v1/agent/connect/ca/leaf/new").is_err());
-    for command in [&["ca", "unhalt"][..], &["acl", "token", "delete", &text(&valid_token, "AccessorID")]] {
+    assert!(old.client().read("/v1/agent/connect/ca/leaf/new").is_err());
+    for command in [&["ca", "unhalt"][..], &["acl", "token", "delete", text(&valid_token["AccessorID"])]] {
         expect_failure(&old.carrack(command), "this datacenter is fenced");
     }
 
     reattach(&mut old, "dc1", &promoted);
     wait_for_token(&old, &created, true);
-    new_leaf(&client(&old), "new");
+    new_leaf(&old.client(), "new");
     // A secondary replicates the new root first, and activates it once its servers have issuers under it.
-    let active = roots(&promoted).remove(0);
+    let active = roots::ids(&promoted).remove(0);
     wait::until("dc1 to activate the new root", || {
-        let found = roots(&old);
+        let found = roots::ids(&old);
         wait::holds(found[0] == active, || format!("{found:?}"))
     });
 }
@@ -135,7 +145,7 @@ fn a_paused_promotion_issues_under_the_old_root_until_the_operator_continues() {
     for finish in [&["ca", "resume"][..], &["ca", "rotate", "--force-activate", "--yes"]] {
         let mut old = Cluster::form(1);
         let promoted = Cluster::builder(1).secondary("dc2", &old).form();
-        let old_root = roots(&old).remove(0);
+        let old_root = roots::ids(&old).remove(0);
         old.kill_all();
 
         let plan = promoted.carrack(&["federation", "promote", "--plan"]).expect_output();
@@ -144,12 +154,12 @@ fn a_paused_promotion_issues_under_the_old_root_until_the_operator_continues() {
         let response = run_json(&promoted, &["federation", "promote", "--pause-before", "activate"]);
         assert!(response["Paused"] == true && response["Warnings"].is_null(), "{response}");
 
-        wait::until("the new root to be published", || wait::holds(roots(&promoted).len() == 2, String::new));
-        new_leaf(&client(&promoted), "web");
-        assert_eq!(roots(&promoted)[0], old_root);
+        wait::until("the new root to be published", || wait::holds(roots::ids(&promoted).len() == 2, String::new));
+        new_leaf(&promoted.client(), "web");
+        assert_eq!(roots::ids(&promoted)[0], old_root);
 
         promoted.carrack(finish).expect_output();
-        wait::until("the new root to be active", || wait::holds(roots(&promoted)[0] != old_root, String::new));
+        wait::until("the new root to be active", || wait::holds(roots::ids(&promoted)[0] != old_root, String::new));
     }
 }
 
@@ -158,7 +168,7 @@ fn a_promotion_with_a_backup_keeps_the_root() {
     let operator = Operator::new();
     let mut old = operator.form(1);
     let mut promoted = Cluster::builder(1).secondary("dc2", &old).form();
-    let root = roots(&old);
+    let root = roots::ids(&old);
     let backup = operator.save(&old, "dc1.snap");
 
     old.kill_all();
@@ -171,11 +181,11 @@ fn a_promotion_with_a_backup_keeps_the_root() {
     assert!(response["HasRootKey"] == true && response["Rotation"].is_null(), "{response}");
     promoted.add("b");
     promoted.wait_until_all_issue();
-    assert_eq!(roots(&promoted), root);
+    assert_eq!(roots::ids(&promoted), root);
 
     // The former primary's certificates are not in this datacenter's issuance log, but their root must stay trusted.
     promoted.carrack(&["ca", "rotate", "--watch"]).expect_output();
-    assert!(roots(&promoted).contains(&root[0]));
+    assert!(roots::ids(&promoted).contains(&root[0]));
     wait_for_problems(&promoted, |problems| problems.contains("former primary `dc1` can still sign"));
 }
 
@@ -186,22 +196,26 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
     let mut old = operator.form(1);
     let mut promoted = Cluster::builder(1).secondary("dc2", &old).form();
     let config = json!({ "JWKSURL": "https://127.0.0.1:1/keys", "BoundAudiences": ["carrack"] });
-    put(&old, "/v1/acl/auth-method", &json!({ "Name": "ci", "Type": "jwt", "Config": config }));
-    put(&old, "/v1/acl/binding-rule", &json!({ "AuthMethod": "ci", "BindType": "service", "BindName": "build" }));
-    let root = roots(&old);
+    put(&old.client(), "/v1/acl/auth-method", &json!({ "Name": "ci", "Type": "jwt", "Config": config }));
+    put(
+        &old.client(),
+        "/v1/acl/binding-rule",
+        &json!({ "AuthMethod": "ci", "BindType": "service", "BindName": "build" }),
+    );
+    let root = roots::ids(&old);
     let backup = operator.save(&old, "dc1.snap");
 
     Agent::join(&promoted, "asleep", directory.path()).kill();
     old.kill_all();
     promoted.carrack(&["federation", "promote"]).expect_output();
     wait_for_problems(&promoted, |problems| problems.contains(": asleep.") && problems.contains("--force-activate"));
-    assert_eq!(roots(&promoted)[0], root[0]);
+    assert_eq!(roots::ids(&promoted)[0], root[0]);
 
     let key = operator.path("recovery.key");
     let promote = ["federation", "promote", "--snapshot", &backup, "--recovery-key", &key];
     let result = promoted.carrack(&promote);
     assert!(result.output.contains("dc2 has its key") && result.errors.contains("add --auth-methods"), "{result:?}");
-    assert_eq!(roots(&promoted), root);
+    assert_eq!(roots::ids(&promoted), root);
     promoted.add("b");
     promoted.wait_until_all_issue();
     let again = run_json(&promoted, &["ca", "restore-key", "--snapshot", &backup, "--recovery-key", &key]);
@@ -225,7 +239,7 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
         promoted.carrack(&[&promote[..], &["--auth-methods"]].concat()).expect_output();
     }
     let rules =
-        client(&promoted).read("/v1/acl/binding-rules?authmethod=ci").expect("failed to list the binding rules");
+        promoted.client().read("/v1/acl/binding-rules?authmethod=ci").expect("failed to list the binding rules");
     assert!(rules.as_array().is_some_and(|rules| rules.len() == 1) && rules[0]["BindName"] == "build", "{rules}");
 }
 
@@ -234,12 +248,12 @@ fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
     let operator = Operator::new();
     let mut old = operator.form(1);
     let promoted = Cluster::builder(1).secondary("dc2", &old).form();
-    let root = roots(&old).remove(0);
+    let root = roots::ids(&old).remove(0);
     let key = export_root_key(&operator, &old);
 
     old.kill_all();
     promoted.carrack(&["federation", "promote"]).expect_output();
-    wait::until("the new root", || wait::holds(roots(&promoted)[0] != root, String::new));
+    wait::until("the new root", || wait::holds(roots::ids(&promoted)[0] != root, String::new));
     let restore = ["ca", "restore-key", "--root", &root, "--private-key", &key];
     assert_eq!(run_json(&promoted, &restore)["Restored"], json!([root]));
     wait::until("the revocation", || {
@@ -251,8 +265,10 @@ fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
     promoted.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
 
     old.servers[0].start(Start::Reattach(&promoted.federation_token("dc1")));
-    wait::until("dc1 to trust only the new root", || wait::holds(roots(&old) == roots(&promoted), String::new));
-    new_leaf(&client(&old), "web");
+    wait::until("dc1 to trust only the new root", || {
+        wait::holds(roots::ids(&old) == roots::ids(&promoted), String::new)
+    });
+    new_leaf(&old.client(), "web");
 }
 
 #[test]
@@ -261,11 +277,11 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
     let mut dc1 = operator.form(1);
     let mut dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
-    let root = roots(&dc1);
+    let root = roots::ids(&dc1);
     let key = operator.path("recovery.key");
 
     let switch = |from: &mut Cluster, name: &str, to: &Cluster| {
-        let token = put(from, "/v1/acl/token", &json!({}));
+        let token = tokens::create(&from.client(), &json!({}));
         wait_for_token(to, &token, true);
         let backup = operator.save(from, "primary.snap");
         let promote = ["federation", "promote", "--snapshot", &backup, "--recovery-key", &key];
@@ -277,13 +293,13 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
         from.servers[0].start(Start::Again);
         wait_for_problems(from, |problems| problems.contains("this datacenter is fenced"));
         reattach(from, name, to);
-        wait_for_token(from, &put(to, "/v1/acl/token", &json!({})), true);
+        wait_for_token(from, &tokens::create(&to.client(), &json!({})), true);
         to.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
 
         for cluster in [from, to] {
             wait_for_token(cluster, &token, true);
-            new_leaf(&client(cluster), &format!("after-{name}"));
-            assert_eq!(roots(cluster), root);
+            new_leaf(&cluster.client(), &format!("after-{name}"));
+            assert_eq!(roots::ids(cluster), root);
         }
         wait_for_problems(to, |problems| problems == "[]");
     };
@@ -296,11 +312,11 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
 fn a_second_promotion_is_refused_or_reported() {
     let mut old = Cluster::form(1);
     let [mut dc2, mut dc3] = ["dc2", "dc3"].map(|name| Cluster::builder(1).secondary(name, &old).form());
-    let token = put(&old, "/v1/acl/token", &json!({}));
+    let token = tokens::create(&old.client(), &json!({}));
     [&dc2, &dc3].into_iter().for_each(|secondary| wait_for_token(secondary, &token, true));
     wait::until("the secondaries to reach each other", || {
-        client(&dc2).read("/v1/connect/ca/roots?dc=dc3")?;
-        client(&dc3).read("/v1/connect/ca/roots?dc=dc2")
+        dc2.client().read("/v1/connect/ca/roots?dc=dc3")?;
+        dc3.client().read("/v1/connect/ca/roots?dc=dc2")
     });
 
     old.kill_all();
@@ -309,7 +325,7 @@ fn a_second_promotion_is_refused_or_reported() {
 
     dc2.kill_all();
     dc3.carrack(&["federation", "promote"]).expect_output();
-    dc3.carrack(&["acl", "token", "delete", &text(&token, "AccessorID")]).expect_output();
+    dc3.carrack(&["acl", "token", "delete", text(&token["AccessorID"])]).expect_output();
     dc2.servers[0].start(Start::Again);
     for cluster in [&dc2, &dc3] {
         wait_for_problems(cluster, |problems| problems.contains("was promoted too"));
@@ -330,9 +346,9 @@ fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_expor
     let mut old = Cluster::builder(1).flags(&flags).form();
     let mut secondary = Cluster::builder(1).secondary("dc2", &old).form();
     let mut agent = Agent::join(&old, "host", directory.path());
-    let root = roots(&old).remove(0);
-    let local = put(&secondary, "/v1/acl/token", &json!({ "Local": true }));
-    let serial = text(&new_leaf(&client(&old), "stolen"), "SerialNumber");
+    let root = roots::ids(&old).remove(0);
+    let local = tokens::create(&secondary.client(), &json!({ "Local": true }));
+    let serial = text(&new_leaf(&old.client(), "stolen")["SerialNumber"]).to_owned();
     old.carrack(&["leaf", "revoke", &serial]).expect_output();
     wait::until("the revocation", || {
         wait::holds(run_json(&secondary, &["leaf", "revoked"]).to_string().contains(&serial), String::new)
@@ -345,13 +361,13 @@ fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_expor
     let [key, certificate] = [("PrivateKey", "root.key"), ("RootCert", "root/root.pem")]
         .map(|(name, file)| format!("{name}=@{}", operator.path(file)));
     rebuilt.carrack(&["ca", "config", &key, &certificate]).expect_output();
-    wait::until("the imported root", || wait::holds(roots(&rebuilt)[0] == root, String::new));
+    wait::until("the imported root", || wait::holds(roots::ids(&rebuilt)[0] == root, String::new));
 
     reattach(&mut secondary, "dc2", &rebuilt);
     secondary.token.clone_from(&rebuilt.token);
     secondary.wait_until_known(&rebuilt.token);
     wait_for_token(&secondary, &local, true);
-    new_leaf(&client(&secondary), "web");
+    new_leaf(&secondary.client(), "web");
     assert!(run_json(&rebuilt, &["leaf", "revoked"]).to_string().contains(&serial));
 
     agent.kill();

@@ -8,14 +8,17 @@ use carrack_tests::{
     cluster::Cluster,
     command::{Carrack, expect_failure},
     grpc::join_agent,
-    http::runtime,
+    http::{put, runtime},
+    json::text,
+    roots,
     server::{Server, Start},
-    wait,
+    status::wait_for_problems,
+    tokens, wait,
 };
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{client, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token};
+use super::{new_leaf, reattach, run_json, wait_for_token};
 
 /// Restarts the only server of `secondary` with the new address of `primary`.
 pub(super) fn point_to(secondary: &mut Cluster, primary: &Cluster) {
@@ -29,7 +32,7 @@ pub(super) fn point_to(secondary: &mut Cluster, primary: &Cluster) {
 fn rotate_server_ca(cluster: &Cluster) {
     cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
     wait::until("the former server CA root to be pruned", || {
-        let roots = client(cluster).read("/v1/carrack/ca")?["ServerRoots"].clone();
+        let roots = cluster.client().read("/v1/carrack/ca")?["ServerRoots"].clone();
         wait::holds(roots.as_array().map(Vec::len) == Some(1), || roots.to_string())
     });
 }
@@ -41,21 +44,23 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     let mut primary = operator.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = Agent::join(&primary, "host", hosts.path());
-    let [valid_token, leaked] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
+    let [valid_token, leaked] = [(); 2].map(|()| tokens::create(&primary.client(), &json!({})));
     wait_for_token(&secondary, &leaked, true);
-    let first_root = roots(&primary).remove(0);
+    let first_root = roots::ids(&primary).remove(0);
     let backup = operator.save(&primary, "old.snap");
 
     // The changes below happen after the backup, so the backup does not contain them.
-    primary.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
+    primary.carrack(&["acl", "token", "delete", text(&leaked["AccessorID"])]).expect_output();
     rotate_server_ca(&primary);
     primary.carrack(&["ca", "rotate", "--watch"]).expect_output();
     primary.carrack(&["ca", "revoke", "--root", &first_root, "--force"]).expect_output();
-    let serial = text(&new_leaf(&client(&primary), "stolen"), "SerialNumber");
+    let serial = text(&new_leaf(&primary.client(), "stolen")["SerialNumber"]).to_owned();
     primary.carrack(&["leaf", "revoke", &serial]).expect_output();
     wait_for_token(&secondary, &leaked, false);
-    let second_root = roots(&primary).remove(0);
-    wait::until("the secondary to drop the root", || wait::holds(roots(&secondary) == [&*second_root], String::new));
+    let second_root = roots::ids(&primary).remove(0);
+    wait::until("the secondary to drop the root", || {
+        wait::holds(roots::ids(&secondary) == [&*second_root], String::new)
+    });
 
     let server_ca = operator.path("server-ca.pem");
     fs::copy(primary.any().data_directory().join("server-ca.pem"), &server_ca).expect("failed to copy server-ca.pem");
@@ -78,8 +83,8 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
 
     wait_for_token(&primary, &leaked, false);
     wait::until("both datacenters to issue under a third root", || {
-        let primary_roots = roots(&primary);
-        let secondary_roots = roots(&secondary);
+        let primary_roots = roots::ids(&primary);
+        let secondary_roots = roots::ids(&secondary);
         wait::holds(primary_roots == secondary_roots && primary_roots[1..] == [&*second_root], || {
             format!("{primary_roots:?} and {secondary_roots:?}")
         })
@@ -88,7 +93,7 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
         wait_for_token(cluster, &valid_token, true);
         wait_for_token(cluster, &leaked, false);
         assert!(run_json(cluster, &["leaf", "revoked"]).to_string().contains(&serial));
-        new_leaf(&client(cluster), "after");
+        new_leaf(&cluster.client(), "after");
     }
 
     new_leaf(&agent.client().with_token(&primary.token), "through-agent");
@@ -105,12 +110,12 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
 fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
     let operator = Operator::new();
     let mut cluster = operator.form(1);
-    let root = roots(&cluster);
+    let root = roots::ids(&cluster);
     let backup = operator.save(&cluster, "one.snap");
     cluster.add("b");
 
     let mut lost = recover(&mut cluster, &operator, &backup, "first");
-    assert_eq!(roots(&cluster), root);
+    assert_eq!(roots::ids(&cluster), root);
 
     // Start the lost server that the backup does not list first. It must be reachable when the listed server forwards
     // the proof that the datacenter was recovered.
@@ -148,7 +153,7 @@ fn agents_and_secondaries_leave_a_fenced_server() {
     let mut primary = operator.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = Agent::join(&primary, "host", hosts.path());
-    let token = put(&primary, "/v1/acl/token", &json!({ "ServiceIdentities": [{ "ServiceName": "web" }] }));
+    let token = tokens::create_for_service(&primary.client(), "web");
     let backup = operator.save(&primary, "one.snap");
 
     secondary.kill_all();
@@ -165,13 +170,13 @@ fn agents_and_secondaries_leave_a_fenced_server() {
     secondary.servers[0].start(Start::Again);
     agent.flags.extend(hint);
     agent.start(None);
-    let workload = agent.client().with_token(&text(&token, "SecretID"));
+    let workload = agent.client().with_token(tokens::secret(&token));
     new_leaf(&workload, "web");
     wait_for_token(&secondary, &token, true);
 
     primary.servers[0].start(Start::Again);
     primary.servers[0].wait_until_ready();
-    primary.carrack(&["acl", "token", "delete", &text(&token, "AccessorID")]).expect_output();
+    primary.carrack(&["acl", "token", "delete", text(&token["AccessorID"])]).expect_output();
     wait_for_token(&secondary, &token, false);
     wait::until("the agent to refuse the token", || {
         let response = workload.send("GET", "/v1/agent/connect/ca/leaf/web", None)?;
@@ -185,22 +190,22 @@ fn a_recovered_secondary_follows_its_primary_again() {
     let primary = Cluster::form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     secondary.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
-    let local = put(&secondary, "/v1/acl/token", &json!({ "Local": true }));
+    let local = tokens::create(&secondary.client(), &json!({ "Local": true }));
     let backup = operator.save(&secondary, "dc2.snap");
     rotate_server_ca(&secondary);
     primary.carrack(&["ca", "rotate", "--watch"]).expect_output();
 
     recover(&mut secondary, &operator, &backup, "new");
     wait_for_token(&secondary, &local, true);
-    wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
+    wait_for_token(&secondary, &tokens::create(&primary.client(), &json!({})), true);
 
     // Roots replicate independently of tokens, and a secondary activates a root only once it has issuers under it.
-    let active = roots(&primary).remove(0);
+    let active = roots::ids(&primary).remove(0);
     wait::until("the secondary to activate the new root", || {
-        let found = roots(&secondary);
+        let found = roots::ids(&secondary);
         wait::holds(found[0] == active, || format!("{found:?}"))
     });
-    new_leaf(&client(&secondary), "web");
+    new_leaf(&secondary.client(), "web");
 }
 
 #[test]
@@ -213,17 +218,17 @@ fn a_failed_join_does_not_delay_the_replacement_of_a_lost_root() {
     // The recovered primary learns of the newer root, but lacks its key. The stopped agent prolongs its replacement.
     Agent::join(&primary, "stopped", directory.path()).kill();
     let backup = operator.save(&primary, "old.snap");
-    let old_root = roots(&primary).remove(0);
+    let old_root = roots::ids(&primary).remove(0);
     primary.carrack(&["agent", "remove", "stopped"]).expect_output();
     primary.carrack(&["ca", "rotate", "--watch"]).expect_output();
-    wait::until("the secondary's new root", || wait::holds(roots(&secondary)[0] != old_root, String::new));
+    wait::until("the secondary's new root", || wait::holds(roots::ids(&secondary)[0] != old_root, String::new));
 
     recover(&mut primary, &operator, &backup, "new");
     point_to(&mut secondary, &primary);
     wait_for_problems(&primary, |problems| problems.contains("whose key is lost"));
 
-    let response = put(&primary, "/v1/carrack/agent-token", &json!({ "NodeName": "late" }));
-    let token = text(&response, "Token").parse().expect("failed to parse the agent token");
+    let response = put(&primary.client(), "/v1/carrack/agent-token", &json!({ "NodeName": "late" })).json();
+    let token = text(&response["Token"]).parse().expect("failed to parse the agent token");
     let address = primary.any().grpc.to_string();
     let join = || runtime().block_on(join_agent(&address, &token)).map(drop).map_err(|error| error.to_string());
     assert!(join().is_err_and(|error| error.contains("whose key is lost")));
@@ -246,12 +251,11 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
     assert!(drill.env("TMPDIR", scratch.path()).run().expect_output().contains("/svc/carrack-drill"));
     assert_eq!(fs::read_dir(scratch.path()).expect("failed to list the directory").count(), 0);
 
-    let first_root = roots(&cluster).remove(0);
+    let first_root = roots::ids(&cluster).remove(0);
     cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
-    let later_root = roots(&cluster).remove(0);
+    let later_root = roots::ids(&cluster).remove(0);
     let bundle = operator.path("roots.pem");
-    fs::write(&bundle, cluster.carrack(&["ca", "roots", "--pem"]).expect_output())
-        .expect("failed to save the trust bundle");
+    fs::write(&bundle, roots::bundle_pem(&cluster)).expect("failed to save the trust bundle");
 
     cluster.kill_all();
     expect_failure(&cluster.servers[0].recover_command(&backup, &key).run(), "is not empty");
@@ -274,7 +278,7 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
         server.start(Start::Again);
         server.wait_until_ready();
         cluster.servers = vec![server];
-        assert_eq!(roots(&cluster), [&*first_root, &*later_root]);
+        assert_eq!(roots::ids(&cluster), [&*first_root, &*later_root]);
         cluster.kill_all();
     }
 
@@ -291,7 +295,7 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     let mut primary = leaked.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = Agent::join(&primary, "host", hosts.path());
-    let old_root = roots(&primary).remove(0);
+    let old_root = roots::ids(&primary).remove(0);
     let backup = leaked.save(&primary, "stolen.snap");
 
     primary.carrack(&["ca", "recovery-key", &new.recipient]).expect_output();
@@ -322,13 +326,13 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     // waiting for the agent.
     wait_for_problems(&primary, |problems| problems.contains(": host.") && problems.contains("No server can issue"));
     primary.carrack(&["ca", "rotate", "--force-activate"]).expect_output();
-    new_leaf(&client(&primary), "web");
+    new_leaf(&primary.client(), "web");
 
     agent.kill();
     agent.start(Some(&primary.agent_token("host")));
     agent.wait_until_ready();
-    wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
-    assert!(!roots(&primary).contains(&old_root));
+    wait_for_token(&secondary, &tokens::create(&primary.client(), &json!({})), true);
+    assert!(!roots::ids(&primary).contains(&old_root));
 }
 
 #[test]
@@ -355,7 +359,7 @@ fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_repo
     point_to(&mut survivor, &primary);
     wait_for_problems(&primary, |problems| problems.contains("the revoked datacenter dc3 can sign under it"));
     let members = run_json(&primary, &["federation", "list"]);
-    let names = members.as_array().into_iter().flatten().map(|member| text(member, "Name"));
+    let names = members.as_array().into_iter().flatten().map(|member| text(&member["Name"]));
     assert_eq!(Vec::from_iter(names), ["dc2", "dc4"], "{members}");
 
     primary.carrack(&["federation", "remove", "dc4"]).expect_output();

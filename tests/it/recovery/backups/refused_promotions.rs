@@ -1,15 +1,18 @@
 //! A revoked server, or a secondary whose promotion is forbidden, cannot fence the primary.
 
-use carrack_tests::{cluster::Cluster, command::expect_failure, server::Start, wait};
+use carrack_tests::{
+    cluster::Cluster, command::expect_failure, http::put, json::text, server::Start, status::wait_for_problems, tokens,
+    wait,
+};
 use serde_json::{Value, json};
 
-use super::{client, new_leaf, put, reattach, run_json, text, wait_for_problems, wait_for_token};
+use super::{new_leaf, reattach, run_json, wait_for_token};
 
 /// Waits until the cluster's record of another datacenter has this value.
 #[track_caller]
 fn wait_for_field(cluster: &Cluster, datacenter: &str, field: &str, expected: &Value) {
     wait::until(field, || {
-        let federation = client(cluster).read("/v1/carrack/federation")?;
+        let federation = cluster.client().read("/v1/carrack/federation")?;
         let mut others = federation["Datacenters"].as_array().into_iter().flatten();
 
         let is_found = others.any(|other| other["Name"] == datacenter && other[field] == *expected);
@@ -24,19 +27,19 @@ fn expect_refused_claim(primary: &Cluster, claimant: &Cluster, reason: &str) {
     });
     wait_for_problems(claimant, |problems| problems.contains("has refused this datacenter's promotion"));
 
-    new_leaf(&client(primary), "after-the-claim");
+    new_leaf(&primary.client(), "after-the-claim");
 }
 
 #[test]
 fn a_revoked_server_cannot_fence_the_primary() {
     let mut primary = Cluster::form(1);
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    put(&primary, "/v1/carrack/ca/server-revocation", &json!({ "Datacenter": "dc2", "NodeID": 1 }));
+    put(&primary.client(), "/v1/carrack/ca/server-revocation", &json!({ "Datacenter": "dc2", "NodeID": 1 }));
 
     // The server receives its revocation, but its open stream of tokens is closed.
-    put(&primary, "/v1/acl/token", &json!({}));
+    tokens::create(&primary.client(), &json!({}));
     wait::until("the primary to refuse the revoked server", || {
-        let status = &client(&secondary).read("/v1/carrack/federation")?["Secondary"];
+        let status = &secondary.client().read("/v1/carrack/federation")?["Secondary"];
         let mut streams = status["Streams"].as_array().into_iter().flatten();
 
         let is_refused =
@@ -81,7 +84,7 @@ fn a_revoked_leader_leaves_so_that_another_server_can_hand_back() {
     old.kill_all();
     dc2.carrack(&["federation", "promote"]).expect_output();
 
-    put(&dc2, "/v1/carrack/ca/server-revocation", &json!({ "Datacenter": "dc3", "NodeID": 1 }));
+    put(&dc2.client(), "/v1/carrack/ca/server-revocation", &json!({ "Datacenter": "dc3", "NodeID": 1 }));
     reattach(&mut dc3, "dc3", &dc2);
     dc3.servers[0].wait_until_ready();
     dc3.start_joining("b");
@@ -98,9 +101,9 @@ fn a_forbidden_promotion_needs_an_override_and_fences_nothing() {
     expect_failure(&primary.carrack(&["federation", "forbid-promotion", "dc9"]), "there is no datacenter");
 
     // The secondary joins with a second token, which does not reset the policy.
-    let secondary = Cluster::builder(1).secondary(&text(&token, "Datacenter"), &primary).form();
+    let secondary = Cluster::builder(1).secondary(text(&token["Datacenter"]), &primary).form();
     wait::until("dc2 to receive the policy", || {
-        wait::holds(client(&secondary).read("/v1/carrack/federation")?["NoPromotion"] == true, String::new)
+        wait::holds(secondary.client().read("/v1/carrack/federation")?["NoPromotion"] == true, String::new)
     });
     expect_failure(&secondary.carrack(&["federation", "allow-promotion", "dc2"]), "primary");
 
@@ -113,7 +116,7 @@ fn a_forbidden_promotion_needs_an_override_and_fences_nothing() {
     expect_refused_claim(&primary, &secondary, "has forbidden");
 
     reattach(&mut primary, "dc1", &secondary);
-    wait_for_token(&primary, &put(&secondary, "/v1/acl/token", &json!({})), true);
+    wait_for_token(&primary, &tokens::create(&secondary.client(), &json!({})), true);
     wait_for_problems(&secondary, |problems| !problems.contains("has refused"));
 }
 
@@ -132,7 +135,7 @@ fn a_forbidden_promotion_blocks_no_other_and_stays_forbidden_after_a_reattachmen
     wait_for_problems(&dc2, |problems| problems.contains("`dc3` to be the primary was refused"));
 
     reattach(&mut dc3, "dc3", &dc2);
-    wait_for_token(&dc3, &put(&dc2, "/v1/acl/token", &json!({})), true);
+    wait_for_token(&dc3, &tokens::create(&dc2.client(), &json!({})), true);
     wait_for_problems(&dc2, |problems| !problems.contains("was refused"));
     wait_for_field(&dc2, "dc3", "NoPromotion", &json!(true));
 

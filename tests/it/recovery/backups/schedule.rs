@@ -3,11 +3,17 @@
 use std::{collections::BTreeSet, fs};
 
 use carrack_tests::{
-    backup::Operator, cluster::Cluster, command::expect_failure, key_encryption::wait_for_problem, server::Start, wait,
+    backup::Operator,
+    cluster::Cluster,
+    command::expect_failure,
+    roots,
+    server::Start,
+    status::{wait_for_problem, wait_until_resolved},
+    tokens, wait,
 };
 use serde_json::{Value, json};
 
-use super::{put, roots, run_json};
+use super::run_json;
 
 /// Restarts the first server with hourly backups. Its state has settled, so the first backup needs no extra one.
 fn restart_with_backups(cluster: &mut Cluster, directory: &str) {
@@ -88,8 +94,8 @@ fn a_failed_extra_backup_is_reported_and_is_taken_after_a_restart() {
     fs::rename(&directory, operator.path("moved")).unwrap();
     fs::write(&directory, "").unwrap();
     cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
-    wait_for_problem(cluster.any(), &cluster.token, "backup_failing", Some("cannot be used"));
-    let root = roots(&cluster).remove(0);
+    wait_for_problem(&cluster, "backup_failing", "cannot be used");
+    let root = roots::ids(&cluster).remove(0);
 
     cluster.kill_all();
     fs::remove_file(&directory).unwrap();
@@ -97,7 +103,7 @@ fn a_failed_extra_backup_is_reported_and_is_taken_after_a_restart() {
     cluster.servers[0].start(Start::Again);
 
     wait_for_backup(&operator, &directory, |summary| has_active_root(summary, &root));
-    wait_for_problem(cluster.any(), &cluster.token, "backup_failing", None);
+    wait_until_resolved(&cluster, "backup_failing");
 }
 
 #[test]
@@ -108,7 +114,7 @@ fn a_new_management_token_causes_an_extra_backup() {
     restart_with_backups(&mut cluster, &directory);
     wait_for_backup(&operator, &directory, |_| true);
 
-    let token = put(&cluster, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }));
+    let token = tokens::create(&cluster.client(), &json!({ "Policies": [{ "Name": "global-management" }] }));
 
     let created = token["CreateIndex"].as_u64().unwrap();
     wait_for_backup(&operator, &directory, |summary| summary["Index"].as_u64() >= Some(created));
@@ -121,7 +127,7 @@ fn a_secondary_backs_up_its_first_replication_and_is_promoted_from_a_shared_dire
     let shared = operator.path("shared");
     let mut primary = operator.form(1);
     for _ in 0..TOKENS {
-        put(&primary, "/v1/acl/token", &json!({}));
+        tokens::create(&primary.client(), &json!({}));
     }
 
     let flags = ["--recovery-recipient", &operator.recipient, "--backup-directory", &shared];

@@ -7,12 +7,15 @@ use carrack_tests::{
     backup::Operator,
     cluster::Cluster,
     command::{CommandResult, expect_failure},
+    http::put,
+    roots,
     server::Start,
-    wait,
+    status::wait_for_problems,
+    tokens, wait,
 };
 use serde_json::json;
 
-use super::{client, new_leaf, put, roots, run_json, wait_for_problems, wait_for_token};
+use super::{new_leaf, run_json, wait_for_token};
 
 const PRIMARY_STEP: &str = "/v1/carrack/switchover/primary";
 
@@ -29,13 +32,13 @@ fn the_role_moves_and_returns_while_another_secondary_is_down() {
     let dc1 = operator.form(1);
     dc1.carrack(&["ca", "rotate", "--watch"]).expect_output();
     dc1.carrack(&["ca", "schedule", "2160h"]).expect_output();
-    let active_root = roots(&dc1).remove(0);
+    let active_root = roots::ids(&dc1).remove(0);
 
     let mut dc3 = Cluster::builder(1).secondary("dc3", &dc1).form();
     let dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
     dc3.kill_all();
-    let token = put(&dc1, "/v1/acl/token", &json!({}));
+    let token = tokens::create(&dc1.client(), &json!({}));
 
     // The timeout also applies to the earlier steps, so a slow machine needs several runs.
     wait::until("only dc3 to be missing", || {
@@ -53,11 +56,11 @@ fn the_role_moves_and_returns_while_another_secondary_is_down() {
     let saved = failback.errors.split([' ', ';']).find(|word| word.ends_with(".snap")).expect("no backup was saved");
     assert_eq!(operator.inspect(&operator.path(saved)).expect_json()["Datacenter"], "dc2");
     failback.expect_output();
-    assert_eq!(roots(&dc1)[0], active_root);
+    assert_eq!(roots::ids(&dc1)[0], active_root);
 
     dc1.carrack(&["ca", "rotate", "--watch"]).expect_output();
     for cluster in [&dc1, &dc2, &dc3] {
-        new_leaf(&client(cluster), "after-the-failback");
+        new_leaf(&cluster.client(), "after-the-failback");
         wait_for_problems(cluster, |problems| problems == "[]");
     }
 }
@@ -80,16 +83,16 @@ fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
     dc1.carrack(&["ca", "csr", "--out", &operator.path("csr")]).expect_output();
     let plan = switch_over(&operator, &dc2, "dc2", &["--plan"]).expect_output();
     assert!(plan.contains("pending root CSR") && plan.contains("The primary is dc1"), "{plan}");
-    put(&dc1, "/v1/acl/token", &json!({}));
+    tokens::create(&dc1.client(), &json!({}));
 
-    put(&dc1, PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
+    put(&dc1.client(), PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
     expect_failure(&dc2.carrack(&["intention", "create", "web", "db", "--allow"]), "writes_frozen");
     for cluster in [&dc1, &dc2] {
         wait_for_problems(cluster, |problems| problems.contains("--abandon"));
     }
-    new_leaf(&client(&dc1), "during-the-freeze");
+    new_leaf(&dc1.client(), "during-the-freeze");
 
-    let unverified = client(&dc1).send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));
+    let unverified = dc1.client().send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));
     assert_eq!(unverified.expect("the HTTP request failed").status, 409);
 
     dc2.carrack(&["federation", "switchover", "--abandon"]).expect_output();
@@ -104,11 +107,11 @@ fn a_fenced_primary_resumes_only_after_its_target_has_stopped() {
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
     assert_eq!(switch_over(&operator, &dc1, "dc1", &[]).code, Some(2));
 
-    let root_keys = json!([{ "RootID": roots(&dc1)[0], "PrivateKey": export_root_key(&operator, &dc1) }]);
-    put(&dc1, PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
-    put(&dc2, "/v1/carrack/switchover/target", &json!({ "Step": "verify", "RootKeys": root_keys }));
+    let root_keys = json!([{ "RootID": roots::ids(&dc1)[0], "PrivateKey": export_root_key(&operator, &dc1) }]);
+    put(&dc1.client(), PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
+    put(&dc2.client(), "/v1/carrack/switchover/target", &json!({ "Step": "verify", "RootKeys": root_keys }));
     wait::until("dc1 to be fenced", || {
-        let response = client(&dc1).send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));
+        let response = dc1.client().send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));
         wait::holds(response.as_ref().is_ok_and(|response| response.status == 200), || format!("{response:?}"))
     });
 
@@ -118,7 +121,7 @@ fn a_fenced_primary_resumes_only_after_its_target_has_stopped() {
 
     dc2.kill_all();
     dc1.carrack(&["federation", "remove", "dc2"]).expect_output();
-    new_leaf(&client(&dc1), "after-the-removal");
+    new_leaf(&dc1.client(), "after-the-removal");
 }
 
 fn export_root_key(operator: &Operator, primary: &Cluster) -> String {

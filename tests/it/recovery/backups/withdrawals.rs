@@ -4,12 +4,16 @@ use carrack_tests::{
     agent::Agent,
     backup::{Operator, recover},
     cluster::Cluster,
-    wait,
+    http::put,
+    json::text,
+    roots,
+    status::wait_for_problems,
+    tokens, wait,
 };
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{client, new_leaf, put, recover::point_to, roots, text, wait_for_problems, wait_for_token};
+use super::{new_leaf, recover::point_to, wait_for_token};
 
 #[test]
 fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
@@ -20,11 +24,11 @@ fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
     let workload = agent.client().with_token(&primary.token);
     let trusted = || workload.read("/v1/agent/connect/ca/roots").map(|bundle| bundle["Roots"].to_string());
 
-    let revoked = roots(&primary).remove(0);
+    let revoked = roots::ids(&primary).remove(0);
     let backup = operator.save(&primary, "old.snap");
     primary.carrack(&["ca", "rotate", "--without-cross-signing", "--watch"]).expect_output();
     primary.carrack(&["ca", "revoke", "--root", &revoked, "--force"]).expect_output();
-    let second = roots(&primary).remove(0);
+    let second = roots::ids(&primary).remove(0);
     wait::until("the agent to drop the root", || wait::holds(!trusted()?.contains(&revoked), String::new));
     assert!(agent.stop());
 
@@ -41,7 +45,7 @@ fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
     new_leaf(&workload, "web");
     primary.carrack(&["ca", "revoke", "--root", &revoked, "--force"]).expect_output();
     wait_for_problems(&primary, |problems| problems == "[]");
-    let third = roots(&primary).remove(0);
+    let third = roots::ids(&primary).remove(0);
     wait::until("the agent to trust only the new root", || {
         let found = trusted()?;
         wait::holds(found.contains(&third) && !found.contains(&second), || found)
@@ -54,10 +58,10 @@ fn an_older_and_then_a_newer_backup_lose_only_the_deleted_tokens() {
     let mut primary = operator.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let older = operator.save(&primary, "older.snap");
-    let [valid_token, deleted] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
+    let [valid_token, deleted] = [(); 2].map(|()| tokens::create(&primary.client(), &json!({})));
     let newer = operator.save(&primary, "newer.snap");
     wait_for_token(&secondary, &deleted, true);
-    primary.carrack(&["acl", "token", "delete", &text(&deleted, "AccessorID")]).expect_output();
+    primary.carrack(&["acl", "token", "delete", text(&deleted["AccessorID"])]).expect_output();
     wait_for_token(&secondary, &deleted, false);
 
     for (backup, name, has_token) in [(older, "first", false), (newer, "second", true)] {
@@ -76,25 +80,25 @@ fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss
     let operator = Operator::new();
     let mut primary = operator.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    let first = client(&primary).read("/v1/acl/token/self").expect("failed to read the management token");
-    put(&primary, "/v1/acl/policy", &json!({ "Name": "status", "Rules": "operator = \"read\"" }));
-    let reader = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "status" }] }));
+    let first = primary.client().read("/v1/acl/token/self").expect("failed to read the management token");
+    put(&primary.client(), "/v1/acl/policy", &json!({ "Name": "status", "Rules": "operator = \"read\"" }));
+    let reader = tokens::create(&primary.client(), &json!({ "Policies": [{ "Name": "status" }] }));
     let backup = operator.save(&primary, "old.snap");
 
-    let second = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }));
-    let delete = ["acl", "token", "delete", &text(&first, "AccessorID")];
-    primary.any().carrack(&text(&second, "SecretID"), &delete).expect_output();
+    let second = tokens::create(&primary.client(), &json!({ "Policies": [{ "Name": "global-management" }] }));
+    let delete = ["acl", "token", "delete", text(&first["AccessorID"])];
+    primary.any().carrack(tokens::secret(&second), &delete).expect_output();
     wait_for_token(&secondary, &json!({ "SecretID": primary.token }), false);
 
     recover(&mut primary, &operator, &backup, "new");
     for path in ["/v1/connect/ca/roots", "/v1/carrack/bundle", "/v1/agent/connect/ca/leaf/web"] {
-        let response = client(&primary).send("GET", path, None).expect("the HTTP request failed");
+        let response = primary.client().send("GET", path, None).expect("the HTTP request failed");
         let has_expired = || primary.any().log().contains("has not connected since the recovery");
         assert!(response.body.contains("waits for the revocations that dc2") || has_expired(), "{path}: {response:?}");
     }
 
     point_to(&mut secondary, &primary);
-    primary.token = text(&reader, "SecretID");
+    primary.token = tokens::secret(&reader).to_owned();
     wait_for_problems(&primary, |problems| problems.contains("acl-bootstrap-reset"));
     wait::until("the log to name the reset", || {
         wait::holds(primary.any().log().contains("acl-bootstrap-reset"), String::new)

@@ -13,7 +13,7 @@ use carrack_tests::{
 use flate2::read::GzDecoder;
 use serde_json::json;
 
-use super::{Leaf, REVOKED, VALID, Verifier, assert_contains, client, temporary_directory, write};
+use super::{Leaf, REVOKED, VALID, Verifier, assert_contains, temporary_directory, write};
 
 #[test]
 fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries_after_the_upgrade() {
@@ -64,7 +64,7 @@ fn a_token_subscribes_only_in_its_namespace_and_a_subscriber_blocks_cas_without_
     const ID: &str = "service/team/web/proxy";
     let cluster = Cluster::form(1);
     let scratch = temporary_directory();
-    let operator = client(&cluster);
+    let operator = cluster.client();
     let team = team_administrator(&operator);
     let leaf = team.read("/v1/agent/connect/ca/leaf/web").expect("failed to obtain a certificate");
     let body = json!({ "Name": "proxy", "ExpiresAt": leaf["ValidBefore"] });

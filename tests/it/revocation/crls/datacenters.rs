@@ -3,14 +3,12 @@
 use carrack_tests::{
     backup::Operator,
     cluster::Cluster,
+    roots,
     server::{Server, Start},
-    wait,
+    status::wait_for_problem,
 };
 
-use super::{
-    Leaf, NO_CRL, REVOKED, VALID, Verifier, assert_contains, client, subscribe, temporary_directory, text,
-    wait_for_problem,
-};
+use super::{Leaf, NO_CRL, REVOKED, VALID, Verifier, assert_contains, subscribe, temporary_directory};
 
 fn issue(cluster: &Cluster, service: &str) -> Leaf {
     Leaf::issue(cluster.any(), &cluster.token, service)
@@ -57,8 +55,7 @@ fn a_remote_certificate_under_a_revoked_root_is_not_reported_as_missing_from_the
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let _subscriber = subscribe(&primary, scratch.path());
     let stolen = issue(&secondary, "stolen");
-    let operator = client(&primary);
-    let old_root = text(&wait::until("the roots", || operator.read("/v1/connect/ca/roots"))["ActiveRootID"]);
+    let old_root = roots::active_id(&primary);
 
     primary.carrack(&["ca", "rotate", "--yes", "--watch"]).expect_output();
     secondary.carrack(&["leaf", "revoke", &stolen.serial]).expect_output();

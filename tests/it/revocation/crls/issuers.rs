@@ -2,12 +2,9 @@
 
 use std::cell::Cell;
 
-use carrack_tests::{cluster::Cluster, renewal::Renewal, server::Start, wait};
+use carrack_tests::{cluster::Cluster, renewal::Renewal, server::Start, status::wait_for_problem, wait};
 
-use super::{
-    Leaf, NO_CRL, REVOKED, VALID, assert_contains, client, subscribe, temporary_directory, wait_for_acknowledgement,
-    wait_for_problem,
-};
+use super::{Leaf, NO_CRL, REVOKED, VALID, assert_contains, subscribe, temporary_directory, wait_for_acknowledgement};
 
 #[test]
 fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is_removed() {
@@ -18,7 +15,7 @@ fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is
     assert_eq!(renewal.stop(), Some(0));
     assert_contains(&cluster.carrack(&["ca", "rotate", "--plan"]).expect_output(), &id);
 
-    let operator = client(&cluster);
+    let operator = cluster.client();
     let new_server = cluster.add("b").client();
     let active_root = || operator.read("/v1/connect/ca/roots").map(|mut bundle| bundle["ActiveRootID"].take());
     let first_root = wait::until("the active root", active_root);

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use carrack_authority::time::Timestamp;
-use carrack_tests::backup::{Operator, recover};
+use carrack_tests::{
+    backup::{Operator, recover},
+    status::wait_for_problem,
+};
 
-use super::{Leaf, REVOKED, VALID, subscribe, temporary_directory, wait_for_acknowledgement, wait_for_problem};
+use super::{Leaf, REVOKED, VALID, subscribe, temporary_directory, wait_for_acknowledgement};
 
 pub(super) fn in_one_hour() -> String {
     let now = std::time::UNIX_EPOCH.elapsed().expect("the clock is before 1970");

@@ -8,17 +8,15 @@ use carrack_tests::{
     cluster::Cluster,
     gnutls,
     http::Http,
+    json::text,
     leaf::expect_leaf,
     renewal::Renewal,
     server::{Server, Start},
-    wait,
+    tokens, wait,
 };
 use serde_json::json;
 
-use super::{
-    Leaf, NO_CRL, VALID, Verifier, assert_contains, client, subscribe, temporary_directory, text,
-    wait_for_acknowledgement,
-};
+use super::{Leaf, NO_CRL, VALID, Verifier, assert_contains, subscribe, temporary_directory, wait_for_acknowledgement};
 
 #[track_caller]
 fn wait_for_gnutls(verifier: &Verifier, leaf: &Leaf, expected: bool) {
@@ -91,7 +89,7 @@ fn withdrawing_a_removed_servers_issuer_needs_force_for_a_certificate_in_use() {
 
     verifier.wait_for(&orphaned, NO_CRL);
     wait_for_gnutls(&verifier, &orphaned, false);
-    wait_for_denial(&client(&cluster), &orphaned, "dc1");
+    wait_for_denial(&cluster.client(), &orphaned, "dc1");
     verifier.assert(&unaffected, VALID);
     wait_until_healthy(&cluster);
 
@@ -119,7 +117,7 @@ fn a_secondarys_only_issuer_is_withdrawn_after_its_certificates_are_renewed() {
     verifier.assert(renewal.leaf(), VALID);
     assert_ne!(expect_leaf(&agent_client, "db")["SerialNumber"], agents_leaf["SerialNumber"]);
 
-    for verifier in [client(&primary), client(&secondary), agent_client] {
+    for verifier in [primary.client(), secondary.client(), agent_client] {
         wait_for_denial(&verifier, &old, "dc2");
     }
     wait_until_healthy(&primary);
@@ -151,17 +149,16 @@ fn an_issuer_from_before_a_recovery_is_withdrawn_only_with_force() {
 fn a_subscriber_is_removed_once_its_token_is_deleted_and_its_certificates_are_revoked() {
     let cluster = Cluster::form(1);
     let scratch = temporary_directory();
-    let token =
-        cluster.carrack(&["acl", "token", "create", "--service-identity", "api", "--format", "json"]).expect_json();
+    let token = tokens::create_with_cli(&cluster, &["--service-identity", "api"]);
     let accessor = text(&token["AccessorID"]);
 
-    let flags = ["--crl", "--token", &text(&token["SecretID"])];
+    let flags = ["--crl", "--token", tokens::secret(&token)];
     let _compromised = Renewal::start(&cluster, "api", &scratch.path().join("api"), &flags);
     assert_contains(&wait_for_acknowledgement(&cluster), "/api/");
     let _other = subscribe(&cluster, &scratch.path().join("web"));
 
-    cluster.carrack(&["acl", "token", "delete", &accessor]).expect_output();
-    cluster.carrack(&["leaf", "revoke", "--accessor", &accessor]).expect_output();
+    cluster.carrack(&["acl", "token", "delete", accessor]).expect_output();
+    cluster.carrack(&["leaf", "revoke", "--accessor", accessor]).expect_output();
 
     assert_contains(&wait_for_acknowledgement(&cluster), "/web/");
     wait_until_healthy(&cluster);

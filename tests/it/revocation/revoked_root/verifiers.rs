@@ -2,13 +2,8 @@
 
 use std::fs;
 
-use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, leaf::LeafFiles, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, leaf::LeafFiles, roots, wait};
 use serde_json::json;
-
-fn active_root(cluster: &Cluster) -> String {
-    let roots = wait::until("the roots", || cluster.any().client().read("/v1/connect/ca/roots"));
-    roots["ActiveRootID"].as_str().expect("no root is active").to_owned()
-}
 
 #[track_caller]
 fn wait_for_reason(verifier: &Http, leaf: &LeafFiles, certificates: Option<&str>, expected: &str) {
@@ -37,18 +32,18 @@ fn authorize_denies_a_cross_signed_revoked_root_in_every_datacenter_and_agent() 
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
     let mut agent = Agent::join(&secondary, "web-1", directory.path());
 
-    let first_root = active_root(&primary);
+    let first_root = roots::active_id(&primary);
     let valid = [(&primary, "api"), (&secondary, "db")]
         .map(|(cluster, service)| LeafFiles::generate(cluster, service, directory.path()));
 
     primary.carrack(&["ca", "rotate", "--yes", "--watch"]).expect_output();
-    let second_root = active_root(&primary);
+    let second_root = roots::active_id(&primary);
     let stolen = LeafFiles::generate(&primary, "stolen", directory.path());
 
     primary.carrack(&["ca", "rollback"]).expect_output();
     wait::until("the rollback to finish", || {
         let status = primary.carrack(&["ca", "status", "--format", "json"]).expect_json();
-        wait::holds(status["Rotation"].is_null() && active_root(&primary) == first_root, || status.to_string())
+        wait::holds(status["Rotation"].is_null() && roots::active_id(&primary) == first_root, || status.to_string())
     });
     primary.carrack(&["ca", "revoke", "--root", &second_root, "--force"]).expect_output();
 

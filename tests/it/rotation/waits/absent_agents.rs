@@ -7,13 +7,14 @@ use carrack_tests::{
     cluster::Cluster,
     file_program::FileProgram,
     server::{Server, Start},
+    status::problem_messages,
     wait,
 };
 use tempfile::TempDir;
 
 use super::{
-    ACCEPTS_REVOKED, REJECTS_VALID, handshake, issue_peer, problem_messages, read, rotate_and_watch,
-    wait_until_cleared, wait_until_renewed, wait_until_reported,
+    ACCEPTS_REVOKED, REJECTS_VALID, handshake, issue_peer, read, rotate_and_watch, wait_until_cleared,
+    wait_until_renewed, wait_until_reported,
 };
 
 const STOPPED: &str = "agent/stopped";

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 use carrack_tests::{
     cluster::Cluster,
     file_program::FileProgram,
+    json::{elements, text},
+    roots,
     rotation::{rotate, wait_until_over},
     wait,
 };
 
-use super::{active_root, elements, handshake, is_in_bundle, issue_peer, open_waits, text, wait_until_renewed};
+use super::{handshake, is_in_bundle, issue_peer, open_waits, wait_until_renewed};
 
 const AGENT: &str = "agent/host";
 /// The prefix of the ID of the `leaf get --renew` process.
@@ -22,7 +24,7 @@ const EMERGENCY_WAIT: Duration = Duration::from_secs(30);
 fn blocking_parties(cluster: &Cluster) -> Vec<&'static str> {
     let waits = open_waits(cluster);
     let blocking = waits.iter().filter(|entry| entry["State"] == "blocking");
-    let ids: Vec<String> = blocking.flat_map(|entry| elements(&entry["Parties"])).map(text).collect();
+    let ids: Vec<&str> = blocking.flat_map(|entry| elements(&entry["Parties"])).map(text).collect();
 
     [AGENT, RENEWAL].into_iter().filter(|party| ids.iter().any(|id| id.starts_with(*party))).collect()
 }
@@ -67,13 +69,13 @@ fn a_root_without_cross_signing_is_activated_after_the_reload_hooks_unless_it_is
     let _agent = web.start_agent(&cluster, "host");
     let _renewal = db.start_renewal(&cluster);
 
-    let first_root = active_root(&cluster);
+    let first_root = roots::active_id(&cluster);
     let deadline = wait::now() + ROUTINE_WAIT;
     let rotation = rotate_with_blocked_hooks(&cluster, [&web, &db]);
-    expect_blocked_by(&cluster, &[AGENT, RENEWAL], deadline, || active_root(&cluster) == first_root);
+    expect_blocked_by(&cluster, &[AGENT, RENEWAL], deadline, || roots::active_id(&cluster) == first_root);
 
     web.unblock();
-    expect_blocked_by(&cluster, &[RENEWAL], deadline, || active_root(&cluster) == first_root);
+    expect_blocked_by(&cluster, &[RENEWAL], deadline, || roots::active_id(&cluster) == first_root);
 
     db.unblock();
     assert_eq!(wait_until_over(&cluster, rotation), "finished");
@@ -84,17 +86,17 @@ fn a_root_without_cross_signing_is_activated_after_the_reload_hooks_unless_it_is
     }
 
     // In the second rotation, the agent's hook is the one that stays blocked.
-    let second_root = active_root(&cluster);
+    let second_root = roots::active_id(&cluster);
     let deadline = wait::now() + ROUTINE_WAIT;
     let rotation = rotate_with_blocked_hooks(&cluster, [&web, &db]);
     db.unblock();
-    expect_blocked_by(&cluster, &[AGENT], deadline, || active_root(&cluster) == second_root);
+    expect_blocked_by(&cluster, &[AGENT], deadline, || roots::active_id(&cluster) == second_root);
 
     let forced = cluster.carrack(&["ca", "rotate", "--force-activate"]);
     assert!(forced.code == Some(0) || wait::now() >= deadline, "{forced:?}");
     wait::until("the forced activation", || {
         let blocking = blocking_parties(&cluster);
-        if active_root(&cluster) != second_root {
+        if roots::active_id(&cluster) != second_root {
             return Ok(());
         }
 
@@ -112,7 +114,7 @@ fn a_compromised_root_stays_until_the_program_has_loaded_its_new_certificate() {
 
     // This server joins last, so it has not signed the program's certificate.
     cluster.add("b");
-    let old_root = active_root(&cluster);
+    let old_root = roots::active_id(&cluster);
     program.block_on_new_issuer();
 
     // On a slow machine, the command can time out before the server is removed. It is idempotent.

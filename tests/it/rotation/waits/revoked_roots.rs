@@ -1,11 +1,21 @@
 //! The status reports a stopped party whose files trust a revoked root, until it returns, is dismissed or is removed.
 
-use carrack_tests::{audit, cluster::Cluster, file_program::FileProgram, http::get, server::Start, wait};
+use carrack_tests::{
+    audit,
+    cluster::Cluster,
+    file_program::FileProgram,
+    http::get,
+    json::{elements, text},
+    roots,
+    server::Start,
+    status::problem_messages,
+    tokens, wait,
+};
 use serde_json::json;
 
 use super::{
-    ACCEPTS_REVOKED, active_root, client, elements, handshake, issue_peer, open_waits, problem_messages,
-    rotate_and_watch, text, wait_until_cleared, wait_until_renewed, wait_until_reported,
+    ACCEPTS_REVOKED, handshake, issue_peer, open_waits, rotate_and_watch, wait_until_cleared, wait_until_renewed,
+    wait_until_reported,
 };
 
 const RETURNING: &str = "agent/returning";
@@ -29,10 +39,10 @@ fn stopped_parties_that_trust_a_revoked_root_are_reported_until_they_return_or_a
     let mut remote_agent = remote.start_agent(&secondary, "remote");
     let renewal = renewing.start_renewal(&primary);
 
-    let old_root = active_root(&primary);
+    let old_root = roots::active_id(&primary);
     let mut stolen = issue_peer(&primary, "stolen");
     rotate_and_watch(&primary);
-    stolen.roots = primary.carrack(&["ca", "roots", "--pem"]).expect_output();
+    stolen.roots = roots::bundle_pem(&primary);
     for program in &programs {
         wait_until_renewed(&primary, program);
     }
@@ -112,7 +122,7 @@ fn check_metrics(cluster: &Cluster) {
 
 /// Sums a gauge over its series for parties that accept revoked certificates, and checks their labels.
 fn metric_sum(cluster: &Cluster, name: &str) -> f64 {
-    let metrics = get(&client(cluster), "/metrics").body;
+    let metrics = get(&cluster.client(), "/metrics").body;
     let mut sum = 0.0;
 
     for line in metrics.lines().filter(|line| line.starts_with(name) && line.contains(r#"harm="accepts_revoked""#)) {
@@ -142,8 +152,8 @@ fn check_dismissal(cluster: &Cluster) {
     cluster
         .carrack(&["acl", "policy", "create", "--name", "reader", "--rules", r#"operator = "read""#])
         .expect_output();
-    let token = cluster.carrack(&["acl", "token", "create", "--policy", "reader", "--format", "json"]).expect_json();
-    let reader = cluster.any().client().with_token(&text(&token["SecretID"]));
+    let token = tokens::create_with_cli(cluster, &["--policy", "reader"]);
+    let reader = cluster.any().client().with_token(tokens::secret(&token));
     let denied = reader.send("PUT", "/v1/carrack/ca/parties/dismiss", Some(&json!({ "Parties": [DISMISSED] })));
     assert_eq!(denied.map(|response| response.status), Ok(403));
 

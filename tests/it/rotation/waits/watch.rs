@@ -3,13 +3,15 @@
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
+    json::{elements, text},
     leaf::{expect_leaf, leaf_path},
+    roots,
     server::Start,
-    wait,
+    tokens, wait,
 };
 use tempfile::TempDir;
 
-use super::{active_root, elements, is_in_bundle, read, rotate_and_watch, text};
+use super::{is_in_bundle, read, rotate_and_watch};
 
 fn restart(agent: &mut Agent) {
     assert!(agent.stop(), "{}", agent.log());
@@ -31,7 +33,7 @@ fn assert_retired_with_unattended(cluster: &Cluster, root_id: &str, count: u64) 
 fn watch_returns_after_a_token_is_deleted_and_an_agent_and_a_server_restart() {
     let directory = TempDir::new().unwrap();
     let mut cluster = Cluster::form(1);
-    let old_root = active_root(&cluster);
+    let old_root = roots::active_id(&cluster);
 
     read(&cluster, &leaf_path("restarted-server"));
     cluster.server("a").stop();
@@ -42,10 +44,9 @@ fn watch_returns_after_a_token_is_deleted_and_an_agent_and_a_server_restart() {
     expect_leaf(&agent.client().with_token(&cluster.token), "restarted-agent");
     restart(&mut agent);
 
-    let arguments = ["acl", "token", "create", "--service-identity", "deleted-token", "--format", "json"];
-    let token = cluster.carrack(&arguments).expect_json();
-    expect_leaf(&agent.client().with_token(&text(&token["SecretID"])), "deleted-token");
-    cluster.carrack(&["acl", "token", "delete", &text(&token["AccessorID"])]).expect_output();
+    let token = tokens::create_with_cli(&cluster, &["--service-identity", "deleted-token"]);
+    expect_leaf(&agent.client().with_token(tokens::secret(&token)), "deleted-token");
+    cluster.carrack(&["acl", "token", "delete", text(&token["AccessorID"])]).expect_output();
 
     // The agent still renews this certificate, so the command must wait for it.
     expect_leaf(&agent.client().with_token(&cluster.token), "attended");
@@ -64,7 +65,7 @@ fn watch_returns_with_more_than_a_thousand_unattended_certificates() {
 
     let directory = TempDir::new().unwrap();
     let cluster = Cluster::form(1);
-    let old_root = active_root(&cluster);
+    let old_root = roots::active_id(&cluster);
 
     let mut agent = Agent::join(&cluster, "host", directory.path());
     let client = agent.client().with_token(&cluster.token);
