@@ -51,6 +51,7 @@ pub mod script;
 pub mod server;
 pub mod small_disk;
 pub mod socket;
+pub mod stall;
 pub mod status;
 pub mod steady;
 pub mod tls;

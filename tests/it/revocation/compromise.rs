@@ -9,6 +9,7 @@ use carrack_tests::{
     leaf::expect_leaf,
     roots::{self, BUNDLE, ROOTS, leads_to, wait_for_leaf_under},
     rotation::{ca_status, rotate, wait_until_over},
+    stall::{self, Stalled},
     wait,
     wan::Wan,
 };
@@ -48,6 +49,10 @@ fn remove_second(cluster: &Cluster) {
 /// An attacker who controls a server has its issuer key and, in the primary datacenter, the root key.
 #[test]
 fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
+    stall::repeat(revoke_a_compromised_server);
+}
+
+fn revoke_a_compromised_server() -> Result<(), Stalled> {
     let cluster = Cluster::form(3);
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = Agent::join(&cluster, "n1", directory.path());
@@ -73,8 +78,8 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     assert!(members.as_array().is_some_and(|all| all.iter().all(|member| member["NodeName"] != "b")), "{members}");
     let issuers = cluster.carrack(&["ca", "revoked", "--format", "json"]).expect_json();
     // The revocation record is deleted together with its root. On a slow machine that may already have happened.
-    let is_root_removed = roots::certificates(&cluster.client(), BUNDLE).iter().all(|(_, root)| root != former);
-    assert!(issuers[0]["Reason"] == "stolen" || is_root_removed, "{issuers}");
+    let is_root_removed = || roots::certificates(&cluster.client(), BUNDLE).iter().all(|(_, root)| root != former);
+    stall::check(wait::holds(issuers[0]["Reason"] == "stolen", || issuers.to_string()), is_root_removed)?;
 
     let id = wait_for_compromise_rotation(&cluster);
     assert!(
@@ -90,6 +95,8 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
 
     let again = cluster.carrack(&["ca", "revoke", "--server", "dc1/2", "--format", "json"]).expect_json();
     assert_eq!((&again["Rotation"], &again["IsMember"]), (&Value::Null, &false.into()), "{again}");
+
+    Ok(())
 }
 
 /// The root key is sealed to a server when it is admitted, and stays on its disk even if the server has no issuer.

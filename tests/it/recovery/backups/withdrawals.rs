@@ -7,6 +7,7 @@ use carrack_tests::{
     http::put,
     json::text,
     roots,
+    stall::{self, Stalled},
     status::wait_for_problems,
     tokens, wait,
 };
@@ -77,6 +78,10 @@ fn an_older_and_then_a_newer_backup_lose_only_the_deleted_tokens() {
 
 #[test]
 fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss_of_its_management_token() {
+    stall::repeat(recover_without_the_management_token);
+}
+
+fn recover_without_the_management_token() -> Result<(), Stalled> {
     let operator = Operator::new();
     let mut primary = operator.form(1);
     let mut secondary = Cluster::builder(1).secondary("dc2", &primary).form();
@@ -94,7 +99,8 @@ fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss
     for path in ["/v1/connect/ca/roots", "/v1/carrack/bundle", "/v1/agent/connect/ca/leaf/web"] {
         let response = primary.client().send("GET", path, None).expect("the HTTP request failed");
         let has_expired = || primary.any().log().contains("has not connected since the recovery");
-        assert!(response.body.contains("waits for the revocations that dc2") || has_expired(), "{path}: {response:?}");
+        let is_on_hold = response.body.contains("waits for the revocations that dc2");
+        stall::check(wait::holds(is_on_hold, || format!("{path}: {response:?}")), has_expired)?;
     }
 
     point_to(&mut secondary, &primary);
@@ -103,4 +109,6 @@ fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss
     wait::until("the log to name the reset", || {
         wait::holds(primary.any().log().contains("acl-bootstrap-reset"), String::new)
     });
+
+    Ok(())
 }

@@ -1,6 +1,6 @@
 //! The activation and the removal of a root wait for the reload hooks of connected programs.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use carrack_tests::{
     cluster::Cluster,
@@ -8,6 +8,7 @@ use carrack_tests::{
     json::{elements, text},
     roots,
     rotation::{rotate, wait_until_over},
+    stall::{self, Deadline, Stalled},
     wait,
 };
 
@@ -29,19 +30,25 @@ fn blocking_parties(cluster: &Cluster) -> Vec<&'static str> {
     [AGENT, RENEWAL].into_iter().filter(|party| ids.iter().any(|id| id.starts_with(*party))).collect()
 }
 
-/// Waits until exactly `parties` block a change, and asserts that the change is still pending. A stalled machine can
-/// reach carrack's own deadline first, so the change may proceed after `earliest_deadline`.
+/// Waits until exactly `parties` block a change that is still pending.
 #[track_caller]
-fn expect_blocked_by(cluster: &Cluster, parties: &[&str], earliest_deadline: Instant, is_pending: impl Fn() -> bool) {
-    wait::until(&format!("{parties:?} to block the change"), || {
+fn expect_blocked_by(
+    cluster: &Cluster,
+    parties: &[&str],
+    deadline: Deadline,
+    is_pending: impl Fn() -> bool,
+) -> Result<(), Stalled> {
+    let is_blocked = wait::until(&format!("{parties:?} to block the change"), || {
         let blocking = blocking_parties(cluster);
-        if is_pending() {
-            return wait::holds(blocking == parties, || format!("{:?}", open_waits(cluster)));
+        if !is_pending() {
+            return Ok(false);
         }
 
-        assert!(wait::now() >= earliest_deadline, "the change did not wait for {parties:?}");
-        Ok(())
+        wait::holds(blocking == parties, || format!("{:?}", open_waits(cluster)))?;
+        Ok(true)
     });
+
+    deadline.check(wait::holds(is_blocked, || format!("the change did not wait for {parties:?}")))
 }
 
 /// Starts a rotation without cross-signing, and returns its ID when the hooks that load the new root are blocked.
@@ -63,6 +70,10 @@ fn rotate_with_blocked_hooks(cluster: &Cluster, programs: [&FileProgram; 2]) -> 
 
 #[test]
 fn a_root_without_cross_signing_is_activated_after_the_reload_hooks_unless_it_is_forced() {
+    stall::repeat(activate_with_blocked_hooks);
+}
+
+fn activate_with_blocked_hooks() -> Result<(), Stalled> {
     let cluster = Cluster::form(1);
     let web = FileProgram::new("web");
     let db = FileProgram::new("db");
@@ -70,30 +81,28 @@ fn a_root_without_cross_signing_is_activated_after_the_reload_hooks_unless_it_is
     let _renewal = db.start_renewal(&cluster);
 
     let first_root = roots::active_id(&cluster);
-    let deadline = wait::now() + ROUTINE_WAIT;
+    let deadline = Deadline::after(ROUTINE_WAIT);
     let rotation = rotate_with_blocked_hooks(&cluster, [&web, &db]);
-    expect_blocked_by(&cluster, &[AGENT, RENEWAL], deadline, || roots::active_id(&cluster) == first_root);
+    expect_blocked_by(&cluster, &[AGENT, RENEWAL], deadline, || roots::active_id(&cluster) == first_root)?;
 
     web.unblock();
-    expect_blocked_by(&cluster, &[RENEWAL], deadline, || roots::active_id(&cluster) == first_root);
+    expect_blocked_by(&cluster, &[RENEWAL], deadline, || roots::active_id(&cluster) == first_root)?;
 
     db.unblock();
     assert_eq!(wait_until_over(&cluster, rotation), "finished");
     let client = issue_peer(&cluster, "after-reload");
     for program in [&web, &db] {
-        let result = handshake(&client, program);
-        assert!(result.is_ok() || wait::now() >= deadline, "{result:?}");
+        deadline.check(handshake(&client, program))?;
     }
 
     // In the second rotation, the agent's hook is the one that stays blocked.
     let second_root = roots::active_id(&cluster);
-    let deadline = wait::now() + ROUTINE_WAIT;
+    let deadline = Deadline::after(ROUTINE_WAIT);
     let rotation = rotate_with_blocked_hooks(&cluster, [&web, &db]);
     db.unblock();
-    expect_blocked_by(&cluster, &[AGENT], deadline, || roots::active_id(&cluster) == second_root);
+    expect_blocked_by(&cluster, &[AGENT], deadline, || roots::active_id(&cluster) == second_root)?;
 
-    let forced = cluster.carrack(&["ca", "rotate", "--force-activate"]);
-    assert!(forced.code == Some(0) || wait::now() >= deadline, "{forced:?}");
+    deadline.check(cluster.carrack(&["ca", "rotate", "--force-activate"]).output_or_reason())?;
     wait::until("the forced activation", || {
         let blocking = blocking_parties(&cluster);
         if roots::active_id(&cluster) != second_root {
@@ -104,10 +113,16 @@ fn a_root_without_cross_signing_is_activated_after_the_reload_hooks_unless_it_is
         Err(format!("rotation {rotation} has not activated its root"))
     });
     assert!(handshake(&issue_peer(&cluster, "after-force"), &web).is_err());
+
+    Ok(())
 }
 
 #[test]
 fn a_compromised_root_stays_until_the_program_has_loaded_its_new_certificate() {
+    stall::repeat(revoke_with_a_blocked_hook);
+}
+
+fn revoke_with_a_blocked_hook() -> Result<(), Stalled> {
     let mut cluster = Cluster::form(1);
     let program = FileProgram::new("web");
     let _agent = program.start_agent(&cluster, "host");
@@ -118,13 +133,12 @@ fn a_compromised_root_stays_until_the_program_has_loaded_its_new_certificate() {
     program.block_on_new_issuer();
 
     // On a slow machine, the command can time out before the server is removed. It is idempotent.
-    let deadline = wait::now() + EMERGENCY_WAIT;
+    let deadline = Deadline::after(EMERGENCY_WAIT);
     wait::until("the revocation", || cluster.carrack(&["ca", "revoke", "--server", "b"]).output_or_reason());
 
     program.wait_until_blocked();
-    expect_blocked_by(&cluster, &[AGENT], deadline, || is_in_bundle(&cluster, &old_root));
-    let result = handshake(&issue_peer(&cluster, "during-reload"), &program);
-    assert!(result.is_ok() || wait::now() >= deadline, "{result:?}");
+    expect_blocked_by(&cluster, &[AGENT], deadline, || is_in_bundle(&cluster, &old_root))?;
+    deadline.check(handshake(&issue_peer(&cluster, "during-reload"), &program))?;
 
     program.unblock();
     wait_until_renewed(&cluster, &program);
@@ -132,4 +146,6 @@ fn a_compromised_root_stays_until_the_program_has_loaded_its_new_certificate() {
         wait::holds(!is_in_bundle(&cluster, &old_root), || format!("{:?}", open_waits(&cluster)))
     });
     assert_eq!(handshake(&issue_peer(&cluster, "after-reload"), &program), Ok(()));
+
+    Ok(())
 }
