@@ -179,6 +179,19 @@ fn violations_of(line: &str, current: &Shapes, levels: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
+    /// The types in an agent's files. They are listed separately, because their names are unique only within its crate.
+    const RELEASED_AGENT_FILES: &str = include_str!("stored_agent.txt");
+
+    #[test]
+    fn released_agent_file_types_are_unchanged() {
+        let sources = crate::files::rust_sources();
+        let agent_sources = sources.iter().filter(|(path, _)| path.starts_with("node/agent/src/"));
+        let current = shapes(&agent_sources.map(|(_, text)| text.as_str()).collect::<String>());
+
+        let (_, levels) = sources.iter().find(|(path, _)| path == "authority/src/levels.rs").unwrap();
+        crate::assert_no_violations(&violations(RELEASED_AGENT_FILES, &current, levels));
+    }
+
     const SOURCE: &str = "
         #[derive(Clone, Serialize)]
         pub struct Pair(pub u64, pub(crate) Vec<(A, B)>);
