@@ -17,16 +17,30 @@ use std::{
 use bincode::Options;
 use serde::{Deserialize, Serialize};
 
-use self::replay::{Coverage, Replay};
+use self::{
+    record::{select_steps, switchover_steps},
+    replay::{Coverage, Replay},
+};
 use crate::scenario::Step;
 
-/// The name of each sequence, its initial feature level, and the level to which it may be upgraded.
-const SEQUENCES: &[(&str, u32, u32)] =
-    &[("level_1", 1, 1), ("level_2", 2, 2), ("level_3", 3, 3), ("level_4", 4, 4), ("upgrade_1_to_4", 1, 4)];
+type RecordSteps = fn() -> Vec<PinnedStep>;
 
-/// The number of variants of `Command` and of `StateRecord` at the highest pinned level.
-const COMMAND_VARIANTS: usize = 112;
-const RECORD_VARIANTS: usize = 90;
+/// The name of each sequence, and the function that recorded it.
+const SEQUENCES: &[(&str, RecordSteps)] = &[
+    ("level_1", || select_steps(1, 1)),
+    ("level_2", || select_steps(2, 2)),
+    ("level_3", || select_steps(3, 3)),
+    ("level_4", || select_steps(4, 4)),
+    ("level_5", || select_steps(5, 5)),
+    ("switchover_5", || switchover_steps(5)),
+    ("upgrade_1_to_4", || select_steps(1, 4)),
+    ("upgrade_4_to_5", || select_steps(4, 5)),
+];
+
+/// The number of variants of `Command` and of `StateRecord` at the highest pinned level. `ChargedRevocation` is not
+/// counted, because that record exists only after 80,000 revocations, which are too many for a fixture.
+const COMMAND_VARIANTS: usize = 131;
+const RECORD_VARIANTS: usize = 104;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct PinnedStep {
@@ -68,9 +82,9 @@ fn check_sequence(name: &str, coverage: &mut Coverage) {
 #[test]
 fn released_feature_levels_keep_their_outcomes_watch_keys_and_records() {
     let mut coverage = Coverage::default();
-    for &(name, first_level, last_level) in SEQUENCES {
+    for &(name, record_steps) in SEQUENCES {
         if env::var_os("RECORD_PINS").is_some() && !path(name, "bin").exists() {
-            write_sequence(name, &record::select_steps(first_level, last_level));
+            write_sequence(name, &record_steps());
         }
         check_sequence(name, &mut coverage);
     }

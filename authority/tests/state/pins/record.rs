@@ -14,6 +14,7 @@ use carrack_authority::{
     federation::{Datacenter, Table},
     id::{FeatureLevel, NodeId, Revision},
     issuance::issuer::IssuerPhase,
+    recovery::switchover::SwitchoverCommand,
     state::StateRecord,
     time::Timestamp,
 };
@@ -29,6 +30,9 @@ use crate::{
 
 /// Later feature levels have more commands, and therefore get more candidates.
 const CANDIDATES_PER_LEVEL: usize = 4000;
+
+/// The number of candidates that are tried after each step of a switchover.
+const CANDIDATES_PER_PHASE: usize = 1500;
 
 /// Excludes the commands with oversized fields, which would dominate the size of a fixture.
 const STEP_BYTES_MAX: usize = 2000;
@@ -50,6 +54,34 @@ pub(super) fn select_steps(first_level: u32, last_level: u32) -> Vec<PinnedStep>
             let step = generator.step(&recorder.scenario, &numbers);
             recorder.consider(step, number > candidates * 2 / 3);
         }
+    }
+
+    recorder.expire_everything();
+    recorder.steps
+}
+
+/// Returns a complete switchover from dc1 to dc2, which the generator is too unlikely to produce. Each phase is followed
+/// by trials of generated commands.
+pub(super) fn switchover_steps(level: u32) -> Vec<PinnedStep> {
+    let mut recorder = Recorder::default();
+    for step in setup_steps(FeatureLevel(level)) {
+        recorder.keep(step);
+    }
+
+    recorder.advance_switchover(0, SwitchoverCommand::Freeze { to: name("dc2") });
+    let id = recorder.scenario.sites[0].state.recovery().frozen_by().unwrap().clone();
+
+    recorder.replicate(0, 1);
+    recorder.advance_switchover(1, SwitchoverCommand::Verify(id.clone()));
+    let cursors = recorder.scenario.sites[1].state.switchover_report().cursors;
+    recorder.advance_switchover(0, SwitchoverCommand::Fence { id: id.clone(), cursors });
+
+    recorder.advance_switchover(1, SwitchoverCommand::Promote { id: id.clone(), root_key: None });
+    recorder.advance_switchover(1, SwitchoverCommand::Confirm(id.clone()));
+    for site in [0, 2] {
+        let primary = recorder.scenario.sites[1].state.own_datacenter().unwrap();
+        recorder.advance_switchover(site, SwitchoverCommand::Reattach { id: id.clone(), primary });
+        recorder.replicate(1, site);
     }
 
     recorder.expire_everything();
@@ -159,6 +191,46 @@ impl Recorder {
         let known = self.seen.len();
         self.seen.extend(behaviors);
         self.seen.len() > known
+    }
+
+    /// Applies a step of a switchover, and then tries other operations in the resulting phase.
+    fn advance_switchover(&mut self, site: usize, step: SwitchoverCommand) {
+        let operation = Operation::from_commands(START, [step.into()]);
+        assert!(
+            self.scenario.sites[site].clone().perform(&operation).outcomes.iter().all(is_accepted),
+            "{operation:?}"
+        );
+        self.keep(Step { site, operation });
+
+        self.seen.clear();
+        self.add_trials(site);
+
+        let mut generator = Generator::new(self.scenario.sites[site].state.cluster().feature_level());
+        for numbers in seeded_numbers(self.steps.len() as u64).take(CANDIDATES_PER_PHASE) {
+            let step = generator.step(&self.scenario, &numbers);
+            let [proposal] = step.operation.proposals() else { continue };
+            if step.site != site || encode(&step).bytes.len() > STEP_BYTES_MAX {
+                continue;
+            }
+
+            // The other sequences cover the rejections that do not depend on a switchover.
+            let outcome = self.scenario.sites[site].fork().perform(&step.operation).outcomes.remove(0);
+            let code = outcome_code(&outcome);
+            if is_accepted(&outcome) || code == "writes_frozen" || matches!(proposal.command, Command::Switchover(_)) {
+                let behavior = hash((command_kind(&proposal.command), code));
+                self.keep_trial_if_new(site, step.operation, [behavior]);
+            }
+        }
+    }
+
+    /// Replicates each table of the primary to a secondary.
+    fn replicate(&mut self, primary: usize, secondary: usize) {
+        for table in Table::ALL {
+            let sites = &self.scenario.sites;
+            let update = replication_update(&sites[primary].state, &sites[secondary].state, table);
+            let operation = Operation::from_commands(START, [Command::ReplicateFromPrimary(Box::new(update))]);
+            self.keep(Step { site: secondary, operation });
+        }
     }
 
     fn upgrade(&mut self, level: FeatureLevel) {
