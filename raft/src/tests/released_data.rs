@@ -36,6 +36,13 @@ const FORMAT_4: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/for
 /// That secondary, stopped before its removal. It has revoked two of its own leaves, and has no snapshot.
 const FORMAT_4_SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-4-secondary.tar.gz");
 
+/// A primary of commit 7436bc23, stopped cleanly. Its snapshot covers entries up to 119. The snapshot and the later log
+/// each hold a switchover, catalog instances, a prepared query, a pod agent, an OIDC method, a delegated suffix, a
+/// service's lifetime, wildcard and IP range, and a withdrawn issuer.
+const FORMAT_5: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-5.tar.gz");
+/// Its secondary, which was the primary between the two switchovers. Its snapshot covers entries up to 99.
+const FORMAT_5_SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-5-secondary.tar.gz");
+
 fn unpacked(archive: &str) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(directory.path()).status().unwrap();
@@ -159,5 +166,39 @@ async fn format_4_secondary_directory_replays_to_the_released_state() {
     assert_eq!(
         state_digest(&state).unwrap().to_string(),
         "6423b72bb5ee8baff681c4cba9b18ac096dda0352264e9236891e1fe4f10b013"
+    );
+}
+
+/// The index and the head of the issuance log are those that the released server reported. The digest equals that of
+/// the backup that it wrote at the same index.
+#[tokio::test]
+async fn format_5_directory_replays_to_the_released_state() {
+    let directory = unpacked(FORMAT_5);
+    let (state, last_index) = replay(&directory.path().join("data")).await;
+
+    assert_eq!((state.cluster().feature_level().0, last_index), (5, 256));
+    assert_eq!(
+        state.issuance().log().head().to_string(),
+        "757bae8840d7947bbfd29af1dcf1139f55ff425d2e1714bca6c981153034e11d"
+    );
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "92a2b7b4580b2bdd270787f840b769c55fd67d6cc5afae7e60567fb922f596cc"
+    );
+}
+
+#[tokio::test]
+async fn format_5_secondary_directory_replays_to_the_released_state() {
+    let directory = unpacked(FORMAT_5_SECONDARY);
+    let (state, last_index) = replay(&directory.path().join("data")).await;
+
+    assert_eq!((state.cluster().feature_level().0, last_index), (5, 139));
+    assert_eq!(
+        state.issuance().log().head().to_string(),
+        "3896e24556795815166eb2163d151e723e10607d40563bb1478084bc2349efd3"
+    );
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "bf34188c7358d75e6fda0944d6a3f9aff3b0e344febe181204839fee2ed49c18"
     );
 }

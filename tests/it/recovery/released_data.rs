@@ -1,4 +1,7 @@
-//! The binary opens the data directory and the backup that a release wrote. Never regenerate these fixtures.
+//! The binary opens the data directories and the backups that releases wrote. Never regenerate these fixtures.
+
+mod agent;
+mod level_5;
 
 use std::{fs, slice};
 
@@ -65,7 +68,11 @@ impl Fixture {
             for (found, record) in found.iter().zip(&records) {
                 // A later release may add fields.
                 for (name, value) in record.as_object().expect("the record is not a JSON object") {
-                    assert_eq!(found[name], *value);
+                    // A recovery encrypts the secrets of the auth methods to the new server, which modifies them.
+                    if path == "/v1/acl/auth-methods" && name == "ModifyIndex" {
+                        continue;
+                    }
+                    assert_eq!(found[name], *value, "{name} in {path}");
                 }
             }
         }
@@ -83,9 +90,9 @@ impl Fixture {
     }
 
     /// Returns a stopped server with the fixture's data directory.
-    fn stored_server(&self) -> Server {
-        let server = Server::new("a", self.0.path());
-        fs::create_dir(self.path("a")).expect("failed to create the directory");
+    fn stored_server(&self, name: &str) -> Server {
+        let server = Server::new(name, self.0.path());
+        fs::create_dir(self.path(name)).expect("failed to create the directory");
         fs::rename(self.path("data"), server.data_directory()).expect("failed to move the data directory");
         server
     }
@@ -174,13 +181,13 @@ fn a_backup_from_feature_level_4_is_recovered_completely() {
 #[test]
 fn a_data_directory_from_feature_level_3_keeps_its_records_and_audit_log_through_an_upgrade() {
     let fixture = Fixture::unpack("format-3.tar.gz");
-    fixture.compare_across_upgrade(fixture.stored_server(), 3, |_| {});
+    fixture.compare_across_upgrade(fixture.stored_server("a"), 3, |_| {});
 }
 
 #[test]
 fn an_encrypted_data_directory_from_feature_level_4_keeps_its_records_and_audit_log_through_an_upgrade() {
     let fixture = Fixture::unpack("format-4.tar.gz");
-    let mut server = fixture.stored_server();
+    let mut server = fixture.stored_server("a");
     expect_refused_start(&mut server, ("off", None), "no wrapping key of the type `file` is configured");
 
     set_wrapping_keys(&mut server, (&format!("file:{}", fixture.path("wrapping-key")), None));
