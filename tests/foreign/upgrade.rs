@@ -31,6 +31,12 @@ const COMPARED_PATHS: [&str; 6] = [
 
 #[test]
 #[ignore = "run by .ci/full upgrade"]
+fn level_5_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
+    upgrade_under_load(released::LEVEL_5);
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
 fn level_4_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
     upgrade_under_load(released::LEVEL_4);
 }
@@ -45,6 +51,12 @@ fn level_3_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level
 #[ignore = "run by .ci/full upgrade"]
 fn level_2_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
     upgrade_under_load(released::LEVEL_2);
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn leadership_and_snapshots_pass_to_and_from_level_5_servers() {
+    exchange_leadership_and_snapshots(released::LEVEL_5);
 }
 
 #[test]
@@ -119,9 +131,19 @@ fn the_released_binary_opens_a_directory_until_its_keys_are_encrypted() {
 
 #[test]
 #[ignore = "run by .ci/full upgrade"]
+fn a_level_5_server_opens_keys_that_this_build_has_encrypted() {
+    downgrade_with_encrypted_keys(released::LEVEL_5);
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
 fn a_level_4_server_opens_keys_that_this_build_has_encrypted() {
-    let released = released::LEVEL_4.carrack();
-    let directory = tempfile::tempdir().unwrap();
+    downgrade_with_encrypted_keys(released::LEVEL_4);
+}
+
+fn downgrade_with_encrypted_keys(release: Release) {
+    let released = release.carrack();
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let wrapping_key = write_wrapping_key(&directory.path().join("key"));
     let mut cluster = Cluster::builder(1).program(&released).form();
     let token = cluster.token.clone();
@@ -167,6 +189,42 @@ fn revocations_reach_old_and_new_agents_and_deltas_start_at_level_5() {
 
     let counts = new_agent.delta_counts();
     assert!(matches!(counts, [(1..), (1..), 0]), "expected deltas of both lists and no fallback: {counts:?}");
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn a_level_5_agent_keeps_its_registrations_through_an_upgrade_and_a_downgrade() {
+    let released = released::LEVEL_5.carrack();
+    let mut cluster = Cluster::builder(1).program(&released).form();
+    install(cluster.server("a"), None);
+    wait::until("the upgrade to finish", || finish(&cluster).output_or_reason());
+
+    let directory = tempfile::tempdir().unwrap();
+    let mut agent = Agent::new("host", directory.path());
+    let join_token = cluster.agent_token("host");
+    let client = agent.client().with_token(&cluster.token);
+    let mut registered = Vec::new();
+
+    for (id, program) in [("web-1", Some(&released)), ("web-2", None), ("web-3", Some(&released))] {
+        agent.program = program.cloned();
+        agent.start(Some(&join_token));
+        agent.wait_until_ready();
+
+        let service = json!({ "ID": id, "Name": "web", "Port": 8080, "Check": { "TTL": "1h" } });
+        wait::until("the registration", || {
+            let response = client.send("PUT", "/v1/agent/service/register", Some(&service))?;
+            wait::holds(response.status == 200, || response.body)
+        });
+        registered.push(id);
+
+        // Each report replaces all instances of the agent, so the catalog would lose an unreadable registration.
+        wait::until("the catalog to list every instance", || {
+            let instances = client.read("/v1/catalog/service/web")?;
+            let ids = instances.as_array().into_iter().flatten().map(|instance| &instance["ServiceID"]);
+            wait::holds(ids.eq(&registered), || instances.to_string())
+        });
+        assert!(agent.stop(), "{}", agent.log());
+    }
 }
 
 /// Upgrades five servers one at a time, while an agent and clients use them.

@@ -15,8 +15,10 @@ use crate::binary;
 pub const LEVEL_2: Release = Release { level: 2, commit: "1419eaff52aac59af04587128376cd037aa784ee" };
 /// Release 0.3.0, the last one without key encryption.
 pub const LEVEL_3: Release = Release { level: 3, commit: "d40470c9cd64dcc0d327c3ca31d242bde26d41b0" };
-/// The newest release, 0.4.0.
+/// Release 0.4.0, the last one without deltas of revocation lists.
 pub const LEVEL_4: Release = Release { level: 4, commit: "65ee528aa25a6175c233466eca1d2c23c7b6fb39" };
+/// The newest release, 0.5.0.
+pub const LEVEL_5: Release = Release { level: 5, commit: "7436bc23412f3d8ef561676a52c77a4e852f9d35" };
 
 /// A released commit.
 #[derive(Clone, Copy, Debug)]
