@@ -98,6 +98,13 @@ fn scalars_keep_their_spelling_and_the_patch_sees_their_value() {
 }
 
 #[test]
+fn a_separator_may_follow_a_json_object_on_the_same_line() {
+    for text in ["{\"a\": 1}---\nb: 2\n", "{\"a\": 1}\n  --- # comment\n{\"b\": 2} ---"] {
+        assert_eq!(injected(text).yaml, "---\na: 1\n---\nb: 2\n", "{text}");
+    }
+}
+
+#[test]
 fn a_patch_does_not_reach_other_uses_of_an_anchor() {
     let manifest = injected(&format!("{}copy: *spec\n", POD.replace("spec:", "spec: &spec")));
 
@@ -146,6 +153,8 @@ fn an_error_names_the_line_and_the_cause() {
         ("a: 1\nb: {{ .Values.b }}", "line 2: the input contains an unrendered template"),
         ("{{- if .Values.a }}\na: 1", "line 1: the input contains an unrendered template"),
         ("--- {}", "line 1: kubectl accepts only a comment"),
+        ("{}\n{} --- {b: 1}", "line 2: kubectl accepts only a comment"),
+        ("{} ---\nb: 1\nc: d: e", "line 3: invalid YAML or JSON"),
         ("a: 1\n...\nb: 1", "line 3: kubectl would ignore"),
         ("a: b\u{85}", "line 1: YAML parsers disagree on whether U+0085"),
         ("[{}]", "line 1: the document is not a Kubernetes object"),
