@@ -17,7 +17,7 @@ pub fn rotate(cluster: &Cluster, flags: &[&str]) -> u64 {
     cluster.carrack(&arguments).expect_json()["ID"].as_u64().expect("the response has no rotation ID")
 }
 
-/// Waits until the rotation has ended, and returns its final phase.
+/// Waits until the rotation is no longer running, and returns its final phase.
 #[track_caller]
 pub fn wait_until_over(cluster: &Cluster, id: u64) -> String {
     wait::until("the rotation to end", || {

@@ -1,5 +1,5 @@
 //! Reads the problems in a server's status, and waits for them to appear or disappear. A function that takes a
-//! cluster asks its first running server, unless it says otherwise.
+//! cluster queries its first running server, unless its comment names another.
 
 use serde_json::Value;
 

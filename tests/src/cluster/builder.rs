@@ -47,7 +47,7 @@ impl<'a> ClusterBuilder<'a> {
         Self { wan: Some(wan.clone()), ..self }
     }
 
-    /// Makes the servers reach each other over `links`, with the default Raft timing.
+    /// Connects the servers to each other through `links`, with the default Raft timing.
     pub fn links(self, links: &Wan) -> Self {
         Self { links: Some(links.clone()), ..self }
     }

@@ -74,7 +74,7 @@ fn check_names_and_lifetimes(client: &Http) {
         assert_eq!(leaf.ip_addresses, [address.parse::<IpAddr>().expect("the address is invalid")]);
     }
 
-    // `api` has no lifetime of its own, and gets `DefaultLeafTTL`. The division drops the backdating of a certificate.
+    // `api` has no assigned lifetime, and gets `DefaultLeafTTL`. The division drops the backdating of a certificate.
     for (service, hours) in [("web", 24), ("db", 240), ("api", 48)] {
         let leaf = issue(service);
         assert_eq!(leaf.not_after.since(leaf.not_before).as_secs() / HOUR_SECONDS, hours, "{service}");
