@@ -262,12 +262,12 @@ pub fn run(
     let mut output =
         Output::new(cli.format, output).with_notes(errors).with_table_width(width).with_field(cli.field.clone());
 
-    let outcome = execute(&mut cli, environment, &mut output);
+    let executed = execute(&mut cli, environment, &mut output);
+    let outcome = output.finish(executed);
     logs::flush();
 
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         // The problems have already been printed to standard output.
         Err(error @ CliError::Problems) => ExitCode::from(error.exit_code()),
         Err(error) => {
@@ -377,8 +377,7 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
 
                 id_prefixes::expand(command, &client, output).await?;
                 run_remote_command(command, &client, environment, output).await
-            })?;
-            output.flush()
+            })
         }
     }
 }

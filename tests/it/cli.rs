@@ -1,6 +1,7 @@
 //! The CLI, the commands in the manual, and the compatibility of the HTTP API with existing clients.
 
 mod client_example;
+mod closed_output;
 mod command_line;
 mod consul_api;
 mod dev;

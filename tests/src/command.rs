@@ -2,6 +2,8 @@
 
 use std::{
     ffi::OsStr,
+    net::Shutdown,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
     process::{Command, Output, Stdio},
 };
@@ -70,6 +72,18 @@ impl Carrack {
         self.with_shell_setup("trap '' XFSZ; ulimit -f 0")
     }
 
+    /// Connects standard output to a pipe whose reader has exited, as `head` does.
+    pub fn with_closed_output(mut self) -> Self {
+        self.command.stdout(closed_pipe());
+        self
+    }
+
+    /// Like [`Self::with_closed_output`], for standard error.
+    pub fn with_closed_errors(mut self) -> Self {
+        self.command.stderr(closed_pipe());
+        self
+    }
+
     /// Limits the process to `max` file descriptors.
     pub fn with_open_files(self, max: usize) -> Self {
         self.with_shell_setup(&format!("ulimit -n {max}"))
@@ -111,6 +125,14 @@ impl Carrack {
         let arguments: Vec<_> = self.command.get_args().map(|argument| argument.to_string_lossy()).collect();
         format!("carrack {}", arguments.join(" "))
     }
+}
+
+/// Returns a socket that is shut down for writing, so that every write fails with EPIPE. The reading end of a real pipe
+/// could stay open in a process that another test is spawning.
+fn closed_pipe() -> OwnedFd {
+    let (socket, _) = UnixStream::pair().expect("failed to create a socket pair");
+    socket.shutdown(Shutdown::Write).expect("failed to shut the socket down");
+    socket.into()
 }
 
 impl CommandResult {

@@ -200,6 +200,9 @@ pub enum CliError {
     RolledBack(u64),
     #[error("cannot write the output")]
     Output(#[source] io::Error),
+    /// The output failed before a new secret was printed.
+    #[error("the new secret was created, but it is lost because the output cannot be written")]
+    SecretLost(#[source] io::Error),
 }
 
 /// The origin of a request's token, which determines the advice after a denial.
@@ -260,16 +263,12 @@ impl CliError {
         }
     }
 
-    /// Returns whether the output pipe was closed, as in `carrack ... | head`. That is not a failure.
-    pub fn is_closed_pipe(&self) -> bool {
-        matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)
-    }
-
     /// Returns advice on what to do next, if there is any for this error.
     fn advice(&self) -> Option<String> {
         Some(match self {
             Self::Usage { next, .. } | Self::NothingToDelete { next, .. } => next.clone(),
             Self::SignIn(error) => error.advice().into(),
+            Self::SecretLost(_) => "repeat the command with --out FILE, which saves the secret in a file".into(),
             Self::Import { next, .. } => (*next)?.into(),
             Self::Config(_) => {
                 "correct the settings above; `carrack config validate` checks a server's settings, and `carrack \

@@ -1,5 +1,8 @@
 //! Command output, as human-readable tables or machine-readable JSON. Every method of [`Output`] sanitizes its text, so
 //! callers can pass untrusted values.
+//!
+//! A failed write does not interrupt a command, which may be between two steps of a procedure. The remaining output is
+//! discarded, and [`Output::finish`] reports the failure afterwards.
 
 pub(crate) mod field;
 pub mod secret_file;
@@ -14,6 +17,7 @@ use carrack_base::terminal_text::{escape_json, multi_line, with_continuation_mar
 pub use carrack_base::terminal_text::{shell_quote, single_line as visible};
 use serde::Serialize;
 use serde_json::Value;
+use zeroize::Zeroizing;
 
 use self::secret_file::SecretFile;
 use super::error::CliError;
@@ -87,6 +91,11 @@ pub struct Output<'a> {
     field: Option<String>,
     has_noted_missing_field: bool,
     secret_file: Option<SecretFile>,
+    /// A new secret that has been neither saved nor printed yet.
+    undelivered_secret: Option<Zeroizing<String>>,
+    /// The first failed write. Nothing is written after it.
+    write_error: Option<io::Error>,
+    stops_on_write_error: bool,
 }
 
 impl<'a> Output<'a> {
@@ -99,6 +108,9 @@ impl<'a> Output<'a> {
             field: None,
             has_noted_missing_field: false,
             secret_file: None,
+            undelivered_secret: None,
+            write_error: None,
+            stops_on_write_error: false,
         }
     }
 
@@ -133,13 +145,49 @@ impl<'a> Output<'a> {
     ///
     /// If the write fails, prints the secret, because the server will not return it again.
     pub(crate) fn save_secret(&mut self, secret: &str) -> Result<Option<String>, CliError> {
-        let Some(file) = &self.secret_file else { return Ok(None) };
+        let Some(file) = &self.secret_file else {
+            self.expect_secret(secret);
+            return Ok(None);
+        };
         let Err(error) = file.write(secret) else { return Ok(Some(file.path.display().to_string())) };
 
-        if self.text(&format!("{secret}\n")).is_ok() {
+        self.text(&format!("{secret}\n"))?;
+        if self.write_error.is_none() {
             self.note("the secret could not be saved, so it was printed on standard output");
         }
         Err(error)
+    }
+
+    /// Makes the command fail if the output is closed before this new secret has been printed.
+    pub(crate) fn expect_secret(&mut self, secret: &str) {
+        self.undelivered_secret = Some(Zeroizing::new(secret.to_owned()));
+    }
+
+    /// Makes a failed write stop the command. Only for a stream that changes nothing, and could otherwise run forever.
+    pub(crate) const fn stop_on_write_error(&mut self) {
+        self.stops_on_write_error = true;
+    }
+
+    /// Flushes the output, and combines the command's result with a failed write. The command's own error takes
+    /// precedence.
+    pub(crate) fn finish(mut self, outcome: Result<(), CliError>) -> Result<(), CliError> {
+        let flushed = self.flush();
+        let error = match (outcome.and(flushed), self.write_error) {
+            (Ok(()), None) => return Ok(()),
+            (Ok(()), Some(error)) => error,
+            (Err(CliError::Output(error)), _) if self.stops_on_write_error => error,
+            (Err(error), _) => return Err(error),
+        };
+
+        if self.undelivered_secret.is_some() {
+            return Err(CliError::SecretLost(error));
+        }
+
+        // The reader has all that it wants, as in `carrack ... | head`.
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return Ok(());
+        }
+        Err(CliError::Output(error))
     }
 
     pub const fn table_width(&self) -> TableWidth {
@@ -194,7 +242,26 @@ impl<'a> Output<'a> {
     }
 
     fn write_sanitized(&mut self, text: &str) -> Result<(), CliError> {
-        self.writer.write_all(text.as_bytes()).map_err(CliError::Output)
+        self.use_writer(|writer| writer.write_all(text.as_bytes()))?;
+
+        if self.write_error.is_none() {
+            self.undelivered_secret.take_if(|secret| text.contains(secret.as_str()));
+        }
+        Ok(())
+    }
+
+    fn use_writer(&mut self, operation: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), CliError> {
+        if self.write_error.is_some() {
+            return Ok(());
+        }
+
+        let Err(error) = operation(&mut *self.writer) else { return Ok(()) };
+        if self.stops_on_write_error {
+            return Err(CliError::Output(error));
+        }
+
+        self.write_error = Some(error);
+        Ok(())
     }
 
     /// Returns a writer for startup banners, which sanitizes like [`Self::text`].
@@ -204,7 +271,7 @@ impl<'a> Output<'a> {
 
     /// Flushes buffered output.
     pub fn flush(&mut self) -> Result<(), CliError> {
-        self.writer.flush().map_err(CliError::Output)
+        self.use_writer(|writer| writer.flush())
     }
 
     /// Prints a value as pretty-printed JSON, or only the field that `--field` selects.

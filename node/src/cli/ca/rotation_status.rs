@@ -231,6 +231,7 @@ pub(crate) async fn status(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     if watch {
+        output.stop_on_write_error();
         return RotationWatch::start(probes, client, output).await?.run(None, output).await;
     }
 

@@ -114,6 +114,8 @@ struct Export<'a> {
 
 impl Export<'_> {
     async fn run(&mut self, output: &mut Output<'_>) -> Result<(), CliError> {
+        output.stop_on_write_error();
+
         let mut has_responded = false;
         let mut failing_since = None;
 

@@ -146,6 +146,7 @@ async fn token(body: &FederationTokenRequest, client: &Client, output: &mut Outp
     let token = client.send(CREATE_FEDERATION_TOKEN.with_body(body)).await?;
     token.header_warnings().iter().for_each(|warning| output.warning(&warning.message));
     note_policy(&token.datacenter, &token.promotion, output);
+    output.expect_secret(token.token.expose());
 
     if output.format() == Format::Json {
         return output.json(&token);

@@ -66,6 +66,21 @@ fn the_role_moves_and_returns_while_another_secondary_is_down() {
 }
 
 #[test]
+fn a_closed_output_does_not_interrupt_the_switchover() {
+    let operator = Operator::new();
+    let dc1 = operator.form(1);
+    let dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
+    dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
+
+    let arguments = ["federation", "switchover", "--to", "dc2", "--recovery-key", "recovery.key"];
+    let command = dc2.any().command(&dc2.token, &arguments).directory(operator.directory());
+    command.with_closed_output().with_closed_errors().run().expect_output();
+
+    let status = dc2.client().read("/v1/carrack/switchover").expect("failed to read the switchover");
+    assert_eq!(status["Primary"], "dc2", "{status}");
+}
+
+#[test]
 fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
     let operator = Operator::new();
     let dc1 = operator.form(1);

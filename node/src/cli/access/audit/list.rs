@@ -80,6 +80,8 @@ struct Input<'a> {
 
 impl ListArgs {
     pub(super) async fn run(&self, client: Option<&Client>, output: &mut Output<'_>) -> Result<(), CliError> {
+        output.stop_on_write_error();
+
         let filter = Filter {
             since: self.since.or_else(|| self.follow.then(|| SystemClock.now())),
             until: self.until,
