@@ -132,7 +132,7 @@ impl Command {
             Self::AdmitServer(_) | Self::AdmitServerWithSecret(_) => "server.join",
             Self::AnnounceServer { .. } => "server.update",
             Self::RecordServerCertificate { .. } => "server.certify",
-            Self::RequestRemoval { .. } => "server.remove",
+            Self::RequestRemoval { .. } | Self::RemoveLostServer { .. } => "server.remove",
             Self::RemoveServer { .. } => "server.delete",
             Self::ReportCompromise { .. } => "compromise.report",
             Self::CloseCompromise { .. } => "compromise.close",

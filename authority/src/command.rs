@@ -665,4 +665,8 @@ pub enum Command {
     CreateAgentTokenForPod(AgentToken, Arc<ProvenPod>),
     /// Like [`Self::RecordLogin`], but the token is deleted together with the named pod agent.
     RecordPodLogin(Box<NewLogin>, Name),
+    /// Like [`Self::RequestRemoval`], and records that the server's disk may still exist.
+    RemoveLostServer {
+        node: NodeId,
+    },
 }

@@ -219,6 +219,8 @@ pub const LIST_DELTAS: FeatureLevel = FIFTH;
 
 /// Feature level 6: the changes to data formats and state machine behavior after commit 7436bc23.
 const SIXTH: FeatureLevel = FeatureLevel(6);
+/// The state records which provider credentials come from a former primary, and which servers were lost with a quorum.
+pub const CREDENTIAL_HOLDERS: FeatureLevel = SIXTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -419,6 +421,7 @@ impl Command {
             | Self::PutQuery { .. }
             | Self::DeleteQuery { .. } => CATALOG,
             Self::CreateAgentTokenForPod(..) | Self::RecordPodLogin(..) => POD_AGENTS,
+            Self::RemoveLostServer { .. } => CREDENTIAL_HOLDERS,
         }
     }
 }
@@ -519,6 +522,7 @@ impl StateRecord {
             Self::Party(_) | Self::KeyRemoval(..) => LOADED_TRUST,
             Self::CatalogNode(_) | Self::Instance(_) | Self::Query(_) => CATALOG,
             Self::ProvenPod(..) | Self::AgentTokenPod(..) | Self::LoginAgent(..) => POD_AGENTS,
+            Self::CredentialHolders(_) => CREDENTIAL_HOLDERS,
         }
     }
 }

@@ -93,6 +93,7 @@ impl Command {
             | Self::AnnounceServer { .. }
             | Self::RequestServerCertificate { .. }
             | Self::RequestRemoval { .. }
+            | Self::RemoveLostServer { .. }
             | Self::RequestIssuer(_)
             | Self::RecordIssuance(_)
             | Self::SetHalt { .. }

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{NodeId, Revision},
-    roots::{external_ca::ExternalProvider, root::Root},
+    roots::{
+        external_ca::{CredentialHolder, ExternalProvider},
+        root::Root,
+    },
     spiffe::Name,
     time::Timestamp,
 };
@@ -30,14 +33,18 @@ pub struct CompromisedServer {
     pub created: Revision,
 }
 
-/// An external CA provider with trusted roots under which a revoked server's credentials could sign.
+/// An external CA provider with trusted roots under which the credentials of a revoked or lost server could sign.
 #[derive(Clone, Debug)]
 pub struct ExposedProvider {
     pub provider: Arc<ExternalProvider>,
     /// The roots that the provider held while those credentials were in use.
     pub roots: Vec<Arc<Root>>,
-    /// The revoked servers of this datacenter that had them. Empty if only a former primary's server did.
+    /// The revoked servers of this datacenter that had them.
     pub servers: BTreeSet<NodeId>,
-    /// Whether the provider has since received credentials that no revoked server had.
+    /// The other servers that may have had them.
+    pub holders: BTreeSet<CredentialHolder>,
+    /// Whether they come from a former primary that had revoked one of its servers.
+    pub is_exposed_by_former_primary: bool,
+    /// Whether the provider has since received credentials that no revoked or lost server had.
     pub has_new_credentials: bool,
 }

@@ -94,7 +94,7 @@ pub enum RemovalDecision {
 pub enum Dismissal {
     Root(KeyId),
     Datacenter(Name),
-    /// The provider credentials that the servers revoked so far could read.
+    /// The provider credentials that the servers revoked or lost so far could read.
     ProviderCredentials,
 }
 

@@ -4,11 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::{
     id::{KeyId, NodeId, Revision},
     key::{Der, KeyKind},
     roots::root::SealedKey,
+    spiffe::Name,
     time::Timestamp,
 };
 
@@ -63,6 +65,37 @@ pub struct CredentialVersion {
     pub known_since: Revision,
     /// Whether the credentials may come from a former primary that had revoked one of its servers.
     pub is_exposed_by_former_primary: bool,
+}
+
+/// Extends [`CredentialHistory`] to lost servers and to the servers of former primaries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CredentialHolders {
+    /// The credentials that a former primary may have had, identified by their `known_since`.
+    pub inherited: BTreeSet<Revision>,
+    /// The servers that a sole survivor has removed, until an operator confirms that their disks are destroyed.
+    pub lost_servers: BTreeSet<NodeId>,
+    /// The holders for which an operator has confirmed that their credentials are harmless.
+    pub dismissed: BTreeSet<CredentialHolder>,
+    /// The next node ID when this datacenter last gave up the primary role with a provider. The servers with a lower ID
+    /// may have its credentials.
+    pub next_node_as_primary: NodeId,
+}
+
+/// Servers that may have provider credentials and are out of the operator's control, other than this datacenter's
+/// revoked servers. A revision is that of the removal or the takeover.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CredentialHolder {
+    /// A revoked server of the other datacenter with this cluster ID.
+    RevokedServer(Uuid, NodeId),
+    RevokedDatacenter(Name, Revision),
+    /// A removed datacenter whose keys no operator has revoked or dismissed.
+    RemovedDatacenter(Name, Revision),
+    /// The primary that a promotion has replaced.
+    LostPrimary(Name, Revision),
+    /// This datacenter's servers from before a recovery.
+    LostGeneration(Revision),
+    /// A server of this datacenter that was lost with the quorum.
+    LostServer(NodeId),
 }
 
 /// A root that has a key but no certificate yet. A company CA signs its CSR out of band.

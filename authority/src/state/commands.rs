@@ -92,6 +92,7 @@ impl State {
                 self.cluster.record_server_certificate(change, &self.roots, *node, *expected, certificate)
             }
             Command::RequestRemoval { node } => self.cluster.request_removal(change, *node),
+            Command::RemoveLostServer { node } => self.remove_lost_server(change, *node),
             Command::RemoveServer { node, expected } => self.remove_server(change, *node, *expected),
             Command::PublishRoot { ca, root } => self.roots.publish_root(change, &self.cluster, *ca, root),
             Command::ActivateRoot { ca, root, expected, expected_active } => {
@@ -304,6 +305,7 @@ impl State {
             }
             Command::DismissLostServers => {
                 self.roots.remove_former_primaries(change);
+                self.roots.forget_lost_servers(change);
                 Ok(self.recovery.dismiss_lost_servers(change))
             }
             Command::AnnounceProxies(announcement) => {

@@ -32,6 +32,7 @@ pub(super) enum Subject {
     CredentialHistory,
     Migration,
     Members,
+    CredentialHolders,
     Datacenters,
     RemovedDatacenters,
     ForbiddenPromotions,

@@ -60,7 +60,7 @@ use crate::{
     },
     roots::{
         ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
-        external_ca::{CredentialHistory, ExternalProvider, RequestedRoot},
+        external_ca::{CredentialHistory, CredentialHolders, ExternalProvider, RequestedRoot},
         mesh::{MeshTrust, ProxyReport},
         partners::PartnerPolling,
         party::{KeyRemoval, PartyRecord},
@@ -289,6 +289,7 @@ pub enum StateRecord {
     AgentTokenPod(Digest, Arc<ProvenPod>),
     /// The pod agent whose removal deletes a login token.
     LoginAgent(AccessorId, Name),
+    CredentialHolders(Arc<CredentialHolders>),
 }
 
 impl StateRecord {

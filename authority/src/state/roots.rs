@@ -51,7 +51,7 @@ use crate::{
     revocation::exposure::{CrossSignature, RootWarning},
     roots::{
         ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
-        external_ca::{CredentialHistory, ExternalProvider, RequestedRoot},
+        external_ca::{CredentialHistory, CredentialHolders, ExternalProvider, RequestedRoot},
         mesh::{MeshTrust, ProxyReport},
         partners::PartnerPolling,
         party::Parties,
@@ -74,6 +74,7 @@ pub struct RootsState {
     /// The external CA providers that hold root keys. Set only in the primary.
     external_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
     credential_history: Arc<CredentialHistory>,
+    credential_holders: Arc<CredentialHolders>,
     /// The root whose CSR is waiting to be signed by a company CA. Set only in the primary.
     requested_root: Option<Arc<RequestedRoot>>,
     rotation: Option<Arc<Rotation>>,

@@ -174,4 +174,5 @@ command_kinds! {
     Command::DeleteQuery { .. },
     Command::CreateAgentTokenForPod(..),
     Command::RecordPodLogin(..),
+    Command::RemoveLostServer { .. },
 }

@@ -3,7 +3,14 @@
 
 use std::{fs, path::Path};
 
-use carrack_tests::{cluster::Cluster, openssl::expect_openssl, vault_server::VaultServer, wait};
+use carrack_tests::{
+    backup::Operator,
+    cluster::Cluster,
+    openssl::expect_openssl,
+    status::{problem_messages, wait_for_problem, wait_until_resolved},
+    vault_server::VaultServer,
+    wait,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -17,6 +24,44 @@ const KEY_TYPES: [&str; 10] = ["rsa", "rsa", "ec", "ec", "ed25519", "ed25519", "
 fn rotations_in_vault() {
     a_revoked_servers_vault_token_is_reported_until_it_and_the_root_are_replaced();
     run_scenarios(&vault());
+}
+
+#[test]
+#[ignore = "run by .ci/full providers"]
+fn a_former_primarys_vault_token_is_reported_until_it_and_the_root_are_replaced() {
+    const CODE: &str = "provider_credentials_exposed";
+    let operator = Operator::new();
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let mut setup = Setup { vault: VaultServer::start(&vault()), cluster: operator.form(2), directory };
+    setup.vault.mount("roots");
+    let inherited_root = setup.move_to("roots");
+
+    let dc2 = Cluster::builder(1).secondary("dc2", &setup.cluster).form();
+    let _dc1 = std::mem::replace(&mut setup.cluster, dc2);
+    setup.run(&["ca", "recovery-key", &operator.recipient]);
+    let switchover = ["federation", "switchover", "--to", "dc2", "--recovery-key", "recovery.key"];
+    setup
+        .cluster
+        .any()
+        .command(&setup.cluster.token, &switchover)
+        .directory(operator.directory())
+        .run()
+        .expect_output();
+    assert_eq!(problem_messages(&setup.cluster, CODE), "");
+
+    let revoked = setup.cluster.carrack(&["ca", "revoke", "--server", "dc1/2"]);
+    assert!(revoked.code == Some(0) && revoked.errors.contains("had credentials"), "{revoked:?}");
+
+    let exposed_root = wait::until_within("the response to replace the root", STEP_TIMEOUT, || {
+        let active = setup.wait_for_rotation();
+        wait::holds(active != inherited_root, || "the inherited root is active".into()).map(|()| active)
+    });
+    let problem = wait_for_problem(&setup.cluster, CODE, &exposed_root);
+    assert!(problem.contains("server 2 of `dc1`"), "{problem}");
+
+    setup.run(&["ca", "config", &format!("Token=@{}", setup.write("token", &setup.vault.token("root")))]);
+    setup.run(&["ca", "rotate", "--yes", "--watch"]);
+    wait_until_resolved(&setup.cluster, CODE);
 }
 
 #[test]

@@ -62,6 +62,10 @@ impl ClusterState {
         }
     }
 
+    pub(in crate::state) fn servers_removed_at(&self, revision: Revision) -> impl Iterator<Item = NodeId> {
+        self.removed_by.iter().filter(move |(_, removal)| **removal == revision).map(|(node, _)| *node)
+    }
+
     /// Records a new server under the next node ID.
     pub(super) fn add_member(&mut self, change: &mut ApplyContext, server: &AdmitServer) -> Result<NodeId, Rejection> {
         self.check_new_server(server)?;

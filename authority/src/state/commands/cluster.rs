@@ -8,7 +8,7 @@ use crate::{
     federation::Datacenter,
     id::FeatureLevel,
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
-    levels::{EXPOSURE, RECOVERY_RECIPIENTS},
+    levels::{CREDENTIAL_HOLDERS, EXPOSURE, RECOVERY_RECIPIENTS},
     outcome::{Outcome, Rejection},
     roots::{party::PartyId, root::recovery_recipients},
     state::{
@@ -86,6 +86,9 @@ impl State {
             self.roots.start_recording_exposure(&self.cluster, &self.revisions, former);
             let removals = self.unrecorded_removals();
             self.revocation.start_recording_removals(change, removals);
+        }
+        if former < CREDENTIAL_HOLDERS && level >= CREDENTIAL_HOLDERS {
+            self.start_recording_credential_holders(change);
         }
 
         for agent in self.cluster.agents() {

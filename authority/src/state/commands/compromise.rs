@@ -3,7 +3,7 @@
 use crate::{
     cluster::join_secret::Retirement,
     id::{KeyId, NodeId},
-    levels::{EXPOSURE, RESUMED_RESPONSES},
+    levels::{CREDENTIAL_HOLDERS, EXPOSURE, RESUMED_RESPONSES},
     outcome::{Outcome, Rejection},
     plan::compromise::{CompromiseStep, respond},
     revocation::{
@@ -122,7 +122,7 @@ impl State {
         }
     }
 
-    /// Stops reporting the provider credentials that the servers revoked so far could read.
+    /// Stops reporting the provider credentials that the servers revoked or lost so far could read.
     pub(super) fn dismiss_provider_credentials(&mut self, change: &mut ApplyContext) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("a CA provider")?;
 
@@ -133,7 +133,25 @@ impl State {
         }
 
         self.roots.dismiss_credentials(change, revoked);
+        if self.cluster.supports(CREDENTIAL_HOLDERS) {
+            let holders = self.possible_credential_holders();
+            self.roots.dismiss_holders(change, holders);
+        }
         Ok(Outcome::Done)
+    }
+
+    /// Stores what was derived below feature level 6, so that raising the level changes no report.
+    pub(super) fn start_recording_credential_holders(&mut self, change: &mut ApplyContext) {
+        let inherited = self.derive_inherited_credentials();
+        if inherited.is_empty() {
+            return;
+        }
+
+        let mut earlier = self.possible_credential_holders();
+        earlier.retain(|holder| self.was_revoked_before_takeover(holder));
+
+        self.roots.add_inherited_credentials(change, inherited);
+        self.roots.dismiss_holders(change, earlier);
     }
 
     pub(super) fn close_compromise(

@@ -74,6 +74,12 @@ impl State {
         }
     }
 
+    pub(super) fn remove_lost_server(&mut self, change: &mut ApplyContext, node: NodeId) -> Result<Outcome, Rejection> {
+        self.cluster.request_removal(change, node)?;
+        self.roots.record_lost_server(change, &self.cluster, node);
+        Ok(Outcome::Done)
+    }
+
     pub(super) fn remove_server(
         &mut self,
         change: &mut ApplyContext,

@@ -2,7 +2,7 @@
 
 use crate::{
     id::KeyId,
-    levels::PROVIDER_CREDENTIALS,
+    levels::{CREDENTIAL_HOLDERS, PROVIDER_CREDENTIALS},
     outcome::{Outcome, Rejection},
     recovery::takeover::{LostServers, ReplicaPosition, RootKeyLocation},
     roots::root::NewRoot,
@@ -58,15 +58,38 @@ impl State {
             self.abandon_rotation(change, &rotation);
         }
 
-        // The history of the credentials was lost with the old primary.
         if let RootKeyLocation::Provider(provider) = key
             && was_lost
-            && self.cluster.supports(PROVIDER_CREDENTIALS)
-            && self.has_former_primary_revoked_a_server()
         {
-            self.roots.inherit_exposed_credentials(provider);
+            self.inherit_credentials(change, provider, id);
         }
         Ok(Outcome::Done)
+    }
+
+    /// Records who else may have the credentials of the provider from which the key of `root` was restored.
+    fn inherit_credentials(&mut self, change: &mut ApplyContext, provider: &str, root: &KeyId) {
+        // The history of the credentials was lost with the old primary.
+        if self.cluster.supports(PROVIDER_CREDENTIALS) && self.has_former_primary_revoked_a_server() {
+            self.roots.inherit_exposed_credentials(provider);
+        }
+
+        if !self.cluster.supports(CREDENTIAL_HOLDERS) || self.was_added_by_recovery(root) {
+            return;
+        }
+        if let Some(provider) = self.roots.external_provider(provider) {
+            let inherited = self.roots.credentials_in_use(provider);
+            self.roots.add_inherited_credentials(change, inherited);
+        }
+    }
+
+    /// Returns whether a root is missing its key only because it is newer than this primary's own backup.
+    fn was_added_by_recovery(&self, id: &KeyId) -> bool {
+        // The takeovers are ordered from the newest to the oldest.
+        let Some((latest, root)) = self.recovery.takeovers().next().zip(self.roots.mesh().find(id)) else {
+            return false;
+        };
+
+        matches!(latest.lost, LostServers::Own(_)) && root.created >= latest.revision
     }
 
     fn has_former_primary_revoked_a_server(&self) -> bool {

@@ -52,6 +52,7 @@ impl State {
             | Command::RequestServerCertificate { .. }
             | Command::RecordServerCertificate { .. }
             | Command::RequestRemoval { .. }
+            | Command::RemoveLostServer { .. }
             | Command::RemoveServer { .. }
             | Command::PublishRoot { .. }
             | Command::ActivateRoot { .. }

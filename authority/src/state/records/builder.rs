@@ -111,6 +111,7 @@ impl State {
             | StateRecord::WrittenCaConfig(_)
             | StateRecord::ExternalProvider(_)
             | StateRecord::CredentialHistory(_)
+            | StateRecord::CredentialHolders(_)
             | StateRecord::RequestedRoot(_)
             | StateRecord::BundleVersion(_)
             | StateRecord::BannedRootKey(_)

@@ -109,6 +109,7 @@ pub(in crate::state) enum Section {
     ProvenPods,
     AgentTokenPods,
     LoginAgents,
+    CredentialHolders,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -122,6 +122,7 @@ impl StateRecord {
             | Self::RolledBack(_)
             | Self::RequestedRoot(_)
             | Self::CredentialHistory(_)
+            | Self::CredentialHolders(_)
             | Self::WrittenCaConfig(_)
             | Self::PodBundle(..)
             | Self::Migration(_)

@@ -109,6 +109,11 @@ impl RevocationState {
         self.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
     }
 
+    /// Like [`Self::unexpired_removals`], with the expired ones that are still stored.
+    pub(in crate::state) fn all_removals(&self) -> &[RemovedDatacenter] {
+        &self.removed_datacenters
+    }
+
     /// Returns the own record of a removal that another datacenter has sent.
     pub(in crate::state) fn find_removal(&self, removal: &RemovedDatacenter) -> Option<&RemovedDatacenter> {
         self.removed_datacenters.iter().find(|own| is_same_removal(own, removal))

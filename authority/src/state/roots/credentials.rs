@@ -1,4 +1,4 @@
-//! Records since when the servers could read the credentials of each external CA provider.
+//! Records since when the servers could read the credentials of each external CA provider, and who else may have them.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -6,7 +6,7 @@ use super::RootsState;
 use crate::{
     id::{NodeId, Revision},
     outcome::{Outcome, Rejection, WatchKey},
-    roots::external_ca::{CredentialVersion, ExternalProvider, ProviderWrite},
+    roots::external_ca::{CredentialHolder, CredentialHolders, CredentialVersion, ExternalProvider, ProviderWrite},
     state::{ApplyContext, ClusterState},
 };
 
@@ -31,6 +31,18 @@ impl RootsState {
 
     pub(in crate::state) fn servers_with_dismissed_credentials(&self) -> &BTreeSet<NodeId> {
         &self.credential_history.dismissed_servers
+    }
+
+    pub(in crate::state) fn credential_holders(&self) -> &CredentialHolders {
+        &self.credential_holders
+    }
+
+    /// Returns the `known_since` of the provider's current credentials, and of those at the publication of its roots.
+    pub(in crate::state) fn credentials_in_use(&self, provider: &ExternalProvider) -> BTreeSet<Revision> {
+        let roots = self.mesh.roots.values().filter(|root| root.material.provider == provider.id);
+        let revisions = roots.map(|root| root.created).chain([Revision(u64::MAX)]);
+
+        revisions.map(|revision| self.credentials_before(provider, revision).known_since).collect()
     }
 
     pub(in crate::state) fn write_provider(
@@ -92,5 +104,39 @@ impl RootsState {
             version.is_exposed_by_former_primary = false;
         }
         change.touch(WatchKey::Rotation);
+    }
+
+    /// Records that a former primary may have had these credentials.
+    pub(in crate::state) fn add_inherited_credentials(&mut self, change: &mut ApplyContext, added: BTreeSet<Revision>) {
+        Arc::make_mut(&mut self.credential_holders).inherited.extend(added);
+        change.touch(WatchKey::Rotation);
+    }
+
+    pub(in crate::state) fn dismiss_holders(&mut self, change: &mut ApplyContext, holders: BTreeSet<CredentialHolder>) {
+        Arc::make_mut(&mut self.credential_holders).dismissed = holders;
+        change.touch(WatchKey::Rotation);
+    }
+
+    pub(in crate::state) fn record_lost_server(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        node: NodeId,
+    ) {
+        let lost_servers = &mut Arc::make_mut(&mut self.credential_holders).lost_servers;
+        if !lost_servers.insert(node) {
+            return;
+        }
+
+        // The limit on removed servers also bounds this set.
+        lost_servers.retain(|lost| cluster.member(*lost).is_some() || cluster.removed_member(*lost).is_some());
+        change.touch(WatchKey::Rotation);
+    }
+
+    pub(in crate::state) fn forget_lost_servers(&mut self, change: &mut ApplyContext) {
+        if !self.credential_holders.lost_servers.is_empty() {
+            Arc::make_mut(&mut self.credential_holders).lost_servers.clear();
+            change.touch(WatchKey::Rotation);
+        }
     }
 }

@@ -75,6 +75,11 @@ impl RootsState {
         Ok(self.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
     }
 
+    /// Returns whether a root comes from other servers, through a takeover or an import.
+    pub fn is_unlogged(&self, id: &KeyId) -> bool {
+        self.unlogged_roots.contains(id)
+    }
+
     /// Records that a root may have certificates that are not in the issuance log.
     pub(in crate::state) fn mark_unlogged(&mut self, cluster: &ClusterState, issuance: &IssuanceState, id: &KeyId) {
         let Some(root) = self.mesh.find(id).filter(|_| cluster.supports(UNLOGGED_ROOTS)).cloned() else { return };

@@ -7,6 +7,7 @@ use super::RootsState;
 use crate::{
     federation::Datacenter,
     id::{Digest, KeyId},
+    levels::CREDENTIAL_HOLDERS,
     outcome::WatchKey,
     revocation::exposure::RootWarning,
     roots::{
@@ -41,6 +42,7 @@ impl RootsState {
             written_config: _,
             external_providers: _,
             credential_history: _,
+            credential_holders: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
@@ -121,6 +123,7 @@ impl RootsState {
             progress_reports: _,
             proxy_reports: _,
             // These describe this datacenter.
+            credential_holders: _,
             server: _,
             former_server_roots: _,
             succession_key: _,
@@ -165,6 +168,7 @@ impl RootsState {
             written_config,
             external_providers,
             credential_history,
+            credential_holders,
             requested_root,
             last_rotation,
             last_rolled_back,
@@ -193,6 +197,16 @@ impl RootsState {
             fences: _,
             unlogged_roots: _,
         } = self;
+
+        if reattachment.was_primary && cluster.supports(CREDENTIAL_HOLDERS) {
+            // The disks of this datacenter's servers keep the credentials.
+            let holders = Arc::make_mut(credential_holders);
+            if !external_providers.is_empty() {
+                holders.next_node_as_primary = cluster.own_servers().next;
+            }
+            holders.inherited.clear();
+            holders.dismissed.clear();
+        }
 
         if reattachment.was_primary {
             *written_config = None;
@@ -237,6 +251,7 @@ impl RootsState {
             written_config: _,
             external_providers: _,
             credential_history: _,
+            credential_holders: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
@@ -276,6 +291,7 @@ impl RootsState {
             written_config: _,
             external_providers: _,
             credential_history: _,
+            credential_holders: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,

@@ -34,6 +34,7 @@ impl RootsState {
             written_config,
             external_providers,
             credential_history,
+            credential_holders,
             requested_root,
             rotation,
             last_rotation,
@@ -79,6 +80,8 @@ impl RootsState {
             .add(Section::ExternalProviders, external_providers.values().cloned().map(StateRecord::ExternalProvider));
         sections
             .add(Section::CredentialHistory, unless_default(credential_history).map(StateRecord::CredentialHistory));
+        sections
+            .add(Section::CredentialHolders, unless_default(credential_holders).map(StateRecord::CredentialHolders));
         sections.add(Section::RequestedRoot, requested_root.iter().cloned().map(StateRecord::RequestedRoot));
         sections.add(Section::BundleVersion, bundle_version.map(StateRecord::BundleVersion));
         sections.add(Section::PartnerPolling, unless_default(partner_polling).map(StateRecord::PartnerPolling));
@@ -148,6 +151,10 @@ impl RootsState {
             StateRecord::CredentialHistory(history) => {
                 let former = std::mem::replace(&mut self.credential_history, history);
                 ensure_unique("the history of provider credentials", unless_default(&former))
+            }
+            StateRecord::CredentialHolders(holders) => {
+                let former = std::mem::replace(&mut self.credential_holders, holders);
+                ensure_unique("the holders of provider credentials", unless_default(&former))
             }
             StateRecord::ExternalProvider(provider) => {
                 let former = Arc::make_mut(&mut self.external_providers).insert(provider.id.clone(), provider);
@@ -309,6 +316,9 @@ impl RootsState {
 
         let histories = both.map(|part| unless_default(&part.credential_history));
         differences.value(Subject::CredentialHistory, histories, StateRecord::CredentialHistory);
+
+        let holders = both.map(|part| unless_default(&part.credential_holders));
+        differences.value(Subject::CredentialHolders, holders, StateRecord::CredentialHolders);
 
         for (id, provider) in after.external_providers.iter() {
             let versions = [self.external_providers.get(id).cloned(), Some(provider.clone())];

@@ -4,6 +4,7 @@ use carrack_authority::{
     Command, State,
     cluster::member::{AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
     id::{FeatureLevel, NodeId, Revision},
+    levels::CREDENTIAL_HOLDERS,
     roots::root::Ca,
     time::Timestamp,
 };
@@ -102,6 +103,9 @@ impl Chooser<'_> {
         let leaving = state.cluster().members().find(|member| member.is_leaving).map(|member| member.node);
         let any = self.any_node(state);
         if leaving.is_none() && !self.once_in(4) {
+            if state.cluster().supports(CREDENTIAL_HOLDERS) && self.once_in(2) {
+                return Command::RemoveLostServer { node: any };
+            }
             return Command::RequestRemoval { node: any };
         }
 

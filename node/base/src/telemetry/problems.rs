@@ -213,7 +213,7 @@ problems! {
         "A root in the trust bundle may have cross-signed a revoked root, and the records of that time are incomplete.",
         "Revoke that root too, or dismiss the warning. See [revoking a root](rotation.md#revoking-a-root).";
     ProviderCredentialsExposed = "provider_credentials_exposed", Critical, Datacenter, "0s":
-        "A revoked server had credentials for Vault, an HSM or AWS that could sign under a trusted root.",
+        "A revoked or lost server had credentials for Vault, an HSM or AWS that could sign under a trusted root.",
         "[Replace the credentials, and rotate the root \
          again](../runbooks/compromised-server.md#replace-the-providers-credentials).";
     CompanyRootReplaced = "company_root_replaced", Warning, Datacenter, "0s":

@@ -136,7 +136,7 @@ pub struct DismissalRequest {
     pub root_id: Option<String>,
     /// The removed datacenter.
     pub datacenter: Option<String>,
-    /// Selects the provider credentials that the servers revoked so far had. Needs feature level 5.
+    /// Selects the provider credentials that the servers revoked or lost so far had. Needs feature level 5.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub provider_credentials: bool,
 }

@@ -163,6 +163,14 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
                 json!({ "KnownSinceIndex": known_since, "DismissedServers": texts(&history.dismissed_servers) });
             ("provider-credentials".into(), value)
         }
+        StateRecord::CredentialHolders(holders) => {
+            let value = json!({
+                "InheritedSinceIndexes": Vec::from_iter(holders.inherited.iter().map(|revision| revision.0)),
+                "LostServers": texts(&holders.lost_servers),
+                "DismissedHolders": holders.dismissed.len(),
+            });
+            ("provider-credential-holders".into(), value)
+        }
         StateRecord::ExternalProvider(provider) => {
             let value = json!({
                 "Type": provider.kind,

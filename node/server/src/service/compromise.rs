@@ -15,16 +15,17 @@ use carrack_authority::{
     text::redacted::Redacted,
     x509::CertificateFacts,
 };
-use carrack_base::log;
+use carrack_base::{config::key_encryption::OFF, log};
 use carrack_client::ca::{ServerRevocationRequest, ServerRevocationResponse};
 use carrack_ports::error_chain::format_chain;
 
 use self::exposure::company_root_warning;
 use super::{crl::emergency_warning, login::method_secret::MethodSecret};
 use crate::{
+    context::ServerContext,
     leader::compromise::compromise_rotation,
     service::{ServiceError, Session},
-    status::alerts::remote_removal_advice,
+    status::{alerts::remote_removal_advice, reports::key_encryption},
 };
 
 /// Revokes a compromised server of any datacenter. Runs in the primary, and is idempotent.
@@ -112,12 +113,16 @@ pub async fn revoke_server(
         .find(|server| server.node == node && server.datacenter == target_datacenter);
     let waits = recorded.and_then(|recorded| describe_compromise_wait(&after.state, recorded)).into_iter().collect();
 
-    let credentials_warning = provider_credentials::warning(&after.state, node).filter(|_| other.is_none());
+    let credentials_warning = provider_credentials::warning(&after.state, &target_datacenter, node);
     let had_provider_credentials = credentials_warning.is_some();
     let secrets_warning = method_secrets_warning(state).filter(|_| other.is_none());
     let root_warnings = [company_root_warning(state), emergency_warning(state, session.now())];
     let root_warnings = root_warnings.into_iter().flatten().filter(|_| is_exposed);
-    let warnings = root_warnings.chain(credentials_warning).chain(secrets_warning).collect();
+    let key_warning = match &server {
+        RevocationTarget::Own(_) => wrapping_key_warning(session.server(), node),
+        RevocationTarget::Other(..) => inherited_key_warning(state, &target_datacenter, node),
+    };
+    let warnings = root_warnings.chain(credentials_warning).chain(secrets_warning).chain(key_warning).collect();
 
     Ok(ServerRevocationResponse {
         node: node.0,
@@ -128,6 +133,47 @@ pub async fn revoke_server(
         warnings,
         had_provider_credentials,
     })
+}
+
+/// Warns that other servers may share the wrapping key of this datacenter's server `node`. That key is a local
+/// setting, so the state has no record of who had it.
+fn wrapping_key_warning(context: &ServerContext, node: NodeId) -> Option<String> {
+    // A server that does not respond probably had the same settings as this one.
+    let backend = key_encryption(context, node).or_else(|| key_encryption(context, context.identity.node))?;
+    if backend == OFF {
+        return None;
+    }
+
+    Some(format!(
+        "the server may have had a wrapping key ({backend}), which decrypts the disk of every server that shares it. \
+         Change that key on those servers, and revoke the server's credentials for it. `carrack status` does not track \
+         this"
+    ))
+}
+
+/// Warns about the built-in roots that the response does not replace, although a server of a former primary may have
+/// their keys. This primary knows only the issuers of such a server, and not when it was a member.
+fn inherited_key_warning(state: &State, datacenter: &Name, node: NodeId) -> Option<String> {
+    let last_switchover = state.recovery().switchover().filter(|switchover| switchover.id.from == *datacenter)?;
+
+    let mut roots = state.roots().mesh().bundle();
+    roots.retain(|root| {
+        root.material.sealed_key.is_some()
+            && root.material.not_before < last_switchover.since
+            && state.roots().is_unlogged(&root.material.id)
+            && !state.is_exposed(root, datacenter, node)
+    });
+    if roots.is_empty() {
+        return None;
+    }
+
+    let ids = Vec::from_iter(roots.iter().map(|root| root.material.id.to_string()));
+    Some(format!(
+        "`{datacenter}` was the primary, so the server may have the keys of the roots {}, which are not replaced \
+         automatically. If it was a member while they existed, run `carrack ca rotate --without-cross-signing` if one \
+         is active, and `carrack ca revoke --root ID` for each",
+        ids.join(", ")
+    ))
 }
 
 /// Names the stored secrets of this datacenter's auth methods, which each of its servers can decrypt.

@@ -24,8 +24,8 @@ pub struct DismissArguments {
     /// Name of a removed datacenter whose keys are destroyed
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
-    /// Confirm that you have replaced the CA provider's credentials after the removal of every revoked server, and have
-    /// then replaced the root
+    /// Confirm that you have replaced the CA provider's credentials after the removal of every revoked or lost server,
+    /// and have then replaced the root
     #[arg(long)]
     provider_credentials: bool,
     /// A party of this datacenter, such as agent/web-1. Nothing waits for it until it reconnects. Can be repeated

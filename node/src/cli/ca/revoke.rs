@@ -241,6 +241,9 @@ pub(super) async fn revoke_server(
         None if !revoked.is_member && revoked.had_provider_credentials => output.line(
             "The compromised server has been removed, but its provider credentials could sign under a trusted root.",
         ),
+        None if !revoked.is_member && !revoked.warnings.is_empty() => {
+            output.line("The compromised server has been removed, and no rotation was started. Follow the warnings.")
+        }
         None if !revoked.is_member => output.line(
             "The compromised server has been removed and has no key under the active root. No further action is \
              needed.",

@@ -280,7 +280,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "A revoked server had credentials for Vault, an HSM or AWS that could sign under a trusted root."
+          summary: "A revoked or lost server had credentials for Vault, an HSM or AWS that could sign under a trusted root."
           runbook_url: docs/operations/troubleshooting.md#provider_credentials_exposed
       - alert: CarrackCompanyRootReplaced
         expr: max without (instance, pod) (carrack_problems{code="company_root_replaced"}) > 0

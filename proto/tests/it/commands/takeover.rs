@@ -17,7 +17,7 @@ use carrack_authority::{
     },
     revocation::exposure::RevokedServer,
     roots::{
-        external_ca::{CredentialHistory, CredentialVersion},
+        external_ca::{CredentialHistory, CredentialHolder, CredentialHolders, CredentialVersion},
         mesh::LinkerdAnchors,
         rotation::RotationCause,
     },
@@ -70,6 +70,7 @@ pub(crate) fn commands() -> Vec<Command> {
             is_all: true,
         })),
         Command::StartRotation(Box::new(rotations::request(RotationCause::LostKey, rotations::generated_root()))),
+        Command::RemoveLostServer { node: NodeId(34) },
     ];
 
     parts.into_iter().chain(others).chain([with_settings]).chain(switchover_steps().map(Command::from)).collect()
@@ -136,6 +137,20 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::CredentialHistory(Arc::new(CredentialHistory {
             versions: [("vault-1".into(), [(Revision(26), credentials)].into())].into(),
             dismissed_servers: [NodeId(27)].into(),
+        })),
+        StateRecord::CredentialHolders(Arc::new(CredentialHolders {
+            inherited: [Revision(35)].into(),
+            lost_servers: [NodeId(36)].into(),
+            dismissed: [
+                CredentialHolder::RevokedServer(Uuid::from_u128(37), NodeId(38)),
+                CredentialHolder::RevokedDatacenter(name("dc2"), Revision(39)),
+                CredentialHolder::RemovedDatacenter(name("dc3"), Revision(40)),
+                CredentialHolder::LostPrimary(name("dc4"), Revision(41)),
+                CredentialHolder::LostGeneration(Revision(42)),
+                CredentialHolder::LostServer(NodeId(43)),
+            ]
+            .into(),
+            next_node_as_primary: NodeId(44),
         })),
     ];
 

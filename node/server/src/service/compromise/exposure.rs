@@ -167,6 +167,7 @@ pub async fn revoke_datacenter(
     let index = session.propose(Command::RevokeDatacenter { name: name.clone(), includes_member, reason }).await?.index;
     let after = session.latest_state_after(index).await;
     let state = &after.state;
+    warnings.extend(provider_credentials::datacenter_warning(state, &name));
     warnings.extend(promotion::policy(state, &session.server().identity.datacenter).warnings.messages);
 
     let revoked = Vec::from_iter(trusted_removed_datacenters(state).filter(|removed| removed.name == name));
