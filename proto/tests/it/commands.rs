@@ -599,7 +599,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_match_the_golden_bytes_of_their_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 131, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 132, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -611,7 +611,7 @@ fn entry_matches_its_golden_bytes() {
 #[test]
 fn records_match_the_golden_bytes_of_their_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 104, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 105, "a new kind of record needs its golden bytes");
 }
 
 #[test]
