@@ -183,8 +183,8 @@ pub enum CaCommand {
     /// Stop `carrack status` from reporting a party that does not respond, a removed datacenter, exposed provider
     /// credentials, or a warning about a root. Nothing is revoked
     Dismiss(DismissArguments),
-    /// After a recovery or a promotion, confirm that the lost servers cannot return. `carrack status` stops reporting
-    /// them, and the leader stops dialing their addresses
+    /// After a recovery or a promotion, confirm that the lost servers' disks are destroyed. `carrack status` stops
+    /// reporting them and their provider credentials, and the leader stops dialing their addresses
     DismissLostServers,
 }
 

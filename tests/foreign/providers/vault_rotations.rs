@@ -7,6 +7,7 @@ use carrack_tests::{
     backup::Operator,
     cluster::Cluster,
     openssl::expect_openssl,
+    server::Start,
     status::{problem_messages, wait_for_problem, wait_until_resolved},
     vault_server::VaultServer,
     wait,
@@ -18,6 +19,7 @@ use super::{STEP_TIMEOUT, openbao, vault};
 
 /// Key types of successive roots. The sequence covers each rotation from one key type to another exactly once.
 const KEY_TYPES: [&str; 10] = ["rsa", "rsa", "ec", "ec", "ed25519", "ed25519", "rsa", "ed25519", "ec", "rsa"];
+const CREDENTIALS_EXPOSED: &str = "provider_credentials_exposed";
 
 #[test]
 #[ignore = "run by .ci/full providers"]
@@ -29,7 +31,6 @@ fn rotations_in_vault() {
 #[test]
 #[ignore = "run by .ci/full providers"]
 fn a_former_primarys_vault_token_is_reported_until_it_and_the_root_are_replaced() {
-    const CODE: &str = "provider_credentials_exposed";
     let operator = Operator::new();
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut setup = Setup { vault: VaultServer::start(&vault()), cluster: operator.form(2), directory };
@@ -47,7 +48,7 @@ fn a_former_primarys_vault_token_is_reported_until_it_and_the_root_are_replaced(
         .directory(operator.directory())
         .run()
         .expect_output();
-    assert_eq!(problem_messages(&setup.cluster, CODE), "");
+    assert_eq!(problem_messages(&setup.cluster, CREDENTIALS_EXPOSED), "");
 
     let revoked = setup.cluster.carrack(&["ca", "revoke", "--server", "dc1/2"]);
     assert!(revoked.code == Some(0) && revoked.errors.contains("had credentials"), "{revoked:?}");
@@ -56,12 +57,35 @@ fn a_former_primarys_vault_token_is_reported_until_it_and_the_root_are_replaced(
         let active = setup.wait_for_rotation();
         wait::holds(active != inherited_root, || "the inherited root is active".into()).map(|()| active)
     });
-    let problem = wait_for_problem(&setup.cluster, CODE, &exposed_root);
+    let problem = wait_for_problem(&setup.cluster, CREDENTIALS_EXPOSED, &exposed_root);
     assert!(problem.contains("server 2 of `dc1`"), "{problem}");
 
     setup.run(&["ca", "config", &format!("Token=@{}", setup.write("token", &setup.vault.token("root")))]);
     setup.run(&["ca", "rotate", "--yes", "--watch"]);
-    wait_until_resolved(&setup.cluster, CODE);
+    wait_for_problem(&setup.cluster, CREDENTIALS_EXPOSED, "Remaining steps: run `carrack ca revoke --root ID`");
+
+    setup.run(&["ca", "revoke", "--root", &exposed_root, "--force"]);
+    wait_until_resolved(&setup.cluster, CREDENTIALS_EXPOSED);
+}
+
+#[test]
+#[ignore = "run by .ci/full providers"]
+fn the_vault_token_of_a_server_that_was_lost_with_the_quorum_is_reported_until_it_is_dismissed() {
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let mut setup = Setup { vault: VaultServer::start(&vault()), cluster: Cluster::form(2), directory };
+    setup.vault.mount("roots");
+    setup.move_to("roots");
+    setup.cluster.wait_until_caught_up();
+    setup.cluster.kill_all();
+
+    let survivor = setup.cluster.server("a");
+    fs::write(survivor.data_directory().join("go-on-alone"), "").expect("failed to request the recovery");
+    survivor.start(Start::Again);
+    survivor.wait_until_ready();
+    wait_for_problem(&setup.cluster, CREDENTIALS_EXPOSED, "a lost server (server 2)");
+
+    setup.run(&["ca", "dismiss-lost-servers"]);
+    wait_until_resolved(&setup.cluster, CREDENTIALS_EXPOSED);
 }
 
 #[test]

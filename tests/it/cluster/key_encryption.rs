@@ -18,6 +18,16 @@ use flate2::read::GzDecoder;
 use tempfile::TempDir;
 
 #[test]
+fn revoking_a_server_warns_about_its_wrapping_key() {
+    let secrets = TempDir::new().unwrap();
+    let key = write_wrapping_key(&secrets.path().join("key"));
+    let cluster = Cluster::builder(2).flags(&["--wrapping-key", &key]).form();
+
+    let revoked = cluster.servers[0].carrack(&cluster.token, &["ca", "revoke", "--server", "b"]);
+    assert!(revoked.code == Some(0) && revoked.errors.contains("a wrapping key (file)"), "{revoked:?}");
+}
+
+#[test]
 fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless() {
     let secrets = TempDir::new().unwrap();
     let mut cluster = Cluster::form(3);

@@ -69,6 +69,11 @@ impl State {
         lost
     }
 
+    /// Returns whether a takeover or a sole survivor has recorded lost servers.
+    pub fn has_lost_servers(&self) -> bool {
+        self.recovery.takeovers().next().is_some() || !self.roots.credential_holders().lost_servers.is_empty()
+    }
+
     pub(in crate::state) fn own_revoked_servers(&self) -> BTreeSet<NodeId> {
         self.cluster.identity().map(|own| self.revoked_servers_of(&own.datacenter)).unwrap_or_default()
     }

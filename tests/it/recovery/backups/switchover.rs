@@ -9,6 +9,7 @@ use carrack_tests::{
     command::{CommandResult, expect_failure},
     http::put,
     roots,
+    rotation::{rotate, wait_until_over},
     server::Start,
     status::wait_for_problems,
     tokens, wait,
@@ -78,6 +79,25 @@ fn a_closed_output_does_not_interrupt_the_switchover() {
 
     let status = dc2.client().read("/v1/carrack/switchover").expect("failed to read the switchover");
     assert_eq!(status["Primary"], "dc2", "{status}");
+}
+
+#[test]
+fn revoking_a_server_of_the_old_primary_names_the_root_under_which_it_has_no_issuer() {
+    let operator = Operator::new();
+    let mut dc1 = operator.form(1);
+    let retired_root = roots::active_id(&dc1);
+
+    // The certificate keeps the root in the bundle, so the next server receives its key.
+    dc1.carrack(&["leaf", "get", "web", "--out", &operator.path("web")]).expect_output();
+    wait_until_over(&dc1, rotate(&dc1, &[]));
+    dc1.add("b");
+
+    let dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
+    dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
+    switch_over(&operator, &dc2, "dc2", &[]).expect_output();
+
+    let revoked = dc2.carrack(&["ca", "revoke", "--server", "dc1/2"]);
+    assert!(revoked.errors.contains(&format!("the keys of the roots {retired_root}")), "{revoked:?}");
 }
 
 #[test]

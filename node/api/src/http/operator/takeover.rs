@@ -154,7 +154,7 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
 /// `DELETE /v1/carrack/lost-servers`
 pub(crate) async fn dismiss(request: RequestContext) -> Reply<bool> {
     let view = request.committed_view().await?;
-    if view.state().recovery().takeovers().next().is_some() {
+    if view.state().has_lost_servers() {
         request.propose(Command::DismissLostServers).await?;
         let accessor = view.caller.accessor().map(log::display);
         log::warn!(accessor, "an operator confirmed that the lost servers cannot return");
