@@ -38,8 +38,11 @@ impl<'a> Waits<'a> {
 
             for key in keys {
                 let deadline = published_at(key).plus(EMERGENCY_WAIT).max(confirmed_until.unwrap_or_default());
-                // This datacenter has the key, although the primary may not have its confirmation yet.
-                let lacking = key.unconfirmed.iter().filter(|name| !self.state.cluster().is_own_datacenter(name));
+                // This datacenter has the key, although the primary may not have its confirmation yet. The primary has
+                // it too, even if it was promoted before it could confirm that.
+                let cluster = self.state.cluster();
+                let has_key = |name: &Name| cluster.is_own_datacenter(name) || cluster.primary() == Some(name);
+                let lacking = key.unconfirmed.iter().filter(|name| !has_key(name));
 
                 for name in lacking {
                     if first_keys.get(name).is_none_or(|(earlier, _)| deadline < *earlier) {
