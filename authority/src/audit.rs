@@ -152,6 +152,7 @@ impl Command {
             Self::Supersede { .. } => "primary.supersede",
             Self::LimitPromotion(PromotionLimit::Forbid(_) | PromotionLimit::Allow(_)) => "promotion-policy.write",
             Self::Switchover(_) => "primary.switchover",
+            Self::Recovery(command) => return command.audit_action(),
             Self::DismissLostServers => "takeover.dismiss",
             Self::EndHandbackHold => "takeover.resume",
             Self::RestoreRootKey { .. } => "root.restore-key",

@@ -40,6 +40,7 @@ use crate::{
     },
     levels::readers::Reader,
     recovery::{
+        command::RecoveryCommand,
         promotion::PromotionLimit,
         restore::RestoreChunk,
         switchover::SwitchoverCommand,
@@ -669,4 +670,5 @@ pub enum Command {
     RemoveLostServer {
         node: NodeId,
     },
+    Recovery(Box<RecoveryCommand>),
 }

@@ -31,6 +31,7 @@ use crate::{
         trust::{FederatedBundle, JwtKey},
     },
     key::Der,
+    recovery::history::Succession,
     revocation::{Revocation, RevokedIssuer, exposure::Withdrawals, tombstone::Tombstone},
     roots::{
         ca_config::{CaConfig, LeafLifetimes},
@@ -344,6 +345,8 @@ pub enum Change {
     DatacentersAndLimits(Vec<KnownDatacenter>, BTreeSet<Name>),
     /// Like [`Self::CaAndSwitches`], with rotation settings that differ from the defaults.
     CaAndSettings(Box<CaTable>, EmergencyControls, RotationSettings),
+    /// Like [`Self::DatacentersAndLimits`], once the primary has a history.
+    DatacentersAndSuccession(Vec<KnownDatacenter>, BTreeSet<Name>, Box<Succession>),
 }
 
 impl Change {

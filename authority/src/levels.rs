@@ -221,6 +221,9 @@ pub const LIST_DELTAS: FeatureLevel = FIFTH;
 const SIXTH: FeatureLevel = FeatureLevel(6);
 /// The state records which provider credentials come from a former primary, and which servers were lost with a quorum.
 pub const CREDENTIAL_HOLDERS: FeatureLevel = SIXTH;
+/// A history orders the primaries, a declared rollback opens a handback, and lost changes are listed. Servers complete
+/// or undo an interrupted switchover.
+pub const PRIMARY_HISTORY: FeatureLevel = SIXTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -235,6 +238,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Actor", "ResolvedToken", AUDIT_ACTORS),
     ("Change", "CaAndSettings", ROTATION_SETTINGS),
     ("Change", "DatacentersAndLimits", PROMOTION_LIMITS),
+    ("Change", "DatacentersAndSuccession", PRIMARY_HISTORY),
     ("Change", "PoliciesAndNames", COMMON_NAMES),
     ("Change", "PoliciesAndRoles", ROLES),
     ("Change", "RevocationsAndTombstones", TOMBSTONES),
@@ -245,6 +249,8 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Grant", "Server", PROXIES),
     ("Grant", "ServiceAccount", POD_CERTIFICATES),
     ("HandbackPart", "CrossSignatures", EXPOSURE),
+    ("HandbackPart", "ForbiddenPromotions", PRIMARY_HISTORY),
+    ("HandbackPart", "History", PRIMARY_HISTORY),
     ("HandbackPart", "RemovedDatacenter", EXPOSURE),
     ("HandbackPart", "RevokedServers", EXPOSURE),
     ("HandbackPart", "Tombstones", TOMBSTONES),
@@ -400,6 +406,7 @@ impl Command {
             Self::SetCaSettings(_) => LEAF_LIFETIMES,
             Self::PromotePaused => PAUSED_PROMOTION,
             Self::Switchover(_) => SWITCHOVER,
+            Self::Recovery(_) => PRIMARY_HISTORY,
             Self::LimitPromotion(_) => PROMOTION_LIMITS,
             Self::WriteProvider(_) => PROVIDER_CREDENTIALS,
             Self::RecordPodLeaf(..) | Self::Release { .. } => RELEASED_LEAVES,
@@ -510,6 +517,7 @@ impl StateRecord {
             Self::LeafLifetimes(_) => LEAF_LIFETIMES,
             Self::LeafPod(..) => RELEASED_LEAVES,
             Self::Switchover(_) => SWITCHOVER,
+            Self::Recovery(_) => PRIMARY_HISTORY,
             Self::ForbiddenPromotion(_) | Self::ReplacedServerCa(_) => PROMOTION_LIMITS,
             Self::CredentialHistory(_) => PROVIDER_CREDENTIALS,
             Self::Tombstone(_) => TOMBSTONES,

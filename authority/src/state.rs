@@ -108,11 +108,12 @@ impl State {
 
     /// Updates the tables that are derived from the changes of a whole log entry.
     fn finish_entry(&mut self, change: &mut ApplyContext) {
-        self.access.restore_shadowed_tokens(change, &self.cluster);
+        self.access.restore_shadowed_tokens(change, &self.cluster, self.revocation.tombstones());
         self.revocation.publish_issuer_changes(change, &self.cluster, &self.roots, &self.issuance);
         self.maintain_crls(change);
         self.access.mark_exposed_acme_credentials(&self.cluster, &self.revocation);
         self.recovery.release_hold_if_synced(change, &self.cluster, &self.federation);
+        self.recovery.start_history(change, &self.cluster, &self.federation);
         self.roots.update_bundle_sequence(change, &self.cluster, &self.issuance);
 
         self.store_pending(change);

@@ -158,6 +158,14 @@ async fn confirmed_primary_state(log: &dyn Log) -> Result<State, PrimaryError> {
 
 /// Rejects replication to a datacenter that must first hand back its records. A resync would overwrite them.
 pub fn check_may_replicate(state: &State, datacenter: &Name) -> Result<(), PrimaryError> {
+    if let Some(own) = state.cluster().identity().filter(|_| state.cluster().primary() == Some(datacenter)) {
+        return Err(refused(format!(
+            "`{}` and `{datacenter}` are each other's secondaries, because one has returned to an older state. The \
+             federation has no primary: run `carrack federation promote` in one of them (docs/runbooks/lost-primary.md)",
+            own.datacenter
+        )));
+    }
+
     require_primary(state)?;
     if state.recovery().awaits_handback(datacenter) {
         return Err(refused(format!(

@@ -5,3 +5,5 @@ pub mod fencing;
 pub mod handback;
 pub mod promotion;
 pub mod reattachment;
+pub mod rivals;
+pub mod succession;

@@ -257,6 +257,11 @@ impl Replica {
         self.core.status()
     }
 
+    /// Returns the index of the last entry that this server has stored. Unlike [`Self::status`], it is exact at startup.
+    pub fn last_stored_index(&self) -> u64 {
+        self.core.log.durable_index().max(self.state().index)
+    }
+
     /// Returns the commands that are in this server's log but not yet applied. Treat them as hints, because only a
     /// leader can tell whether they are committed.
     pub fn unapplied(&self) -> Vec<Command> {

@@ -6,7 +6,7 @@ use super::Command;
 use crate::{
     access::{acl::Token, acme::AcmeCommand},
     issuance::{Issuance, service_names::NameAssignment},
-    recovery::switchover::SwitchoverCommand,
+    recovery::{command::RecoveryCommand, switchover::SwitchoverCommand},
     revocation::crl::CrlCommand,
     x509::leaf_name::{LeafName, leaf_names, only_dns_names},
 };
@@ -23,6 +23,12 @@ impl From<NameAssignment> for Command {
 impl From<SwitchoverCommand> for Command {
     fn from(step: SwitchoverCommand) -> Self {
         Self::Switchover(Box::new(step))
+    }
+}
+
+impl From<RecoveryCommand> for Command {
+    fn from(command: RecoveryCommand) -> Self {
+        Self::Recovery(Box::new(command))
     }
 }
 
@@ -174,6 +180,7 @@ impl Command {
             | Self::PromotePaused
             | Self::LimitPromotion(_)
             | Self::Switchover(_)
+            | Self::Recovery(_)
             | Self::Reattach { .. }
             | Self::ReattachDatacenter(_)
             | Self::MergeHandback { .. }

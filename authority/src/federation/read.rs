@@ -17,6 +17,7 @@ use crate::{
         service_names::{AssignedNames, ServiceNamesKey},
         trust::{FederatedBundle, JwtKey},
     },
+    levels::PRIMARY_HISTORY,
     outcome::WatchKey,
     parameters::Parameters,
     revocation::{
@@ -85,10 +86,13 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
                 .map(|other| (Datacenter::clone(other), state.federation().servers_of(&other.name).cloned()));
 
             let all = own.into_iter().chain(others);
-            Change::datacenters(
-                all.map(|(datacenter, servers)| KnownDatacenter { datacenter, servers }).collect(),
-                state.federation().forbidden_promotions().clone(),
-            )
+            let known = all.map(|(datacenter, servers)| KnownDatacenter { datacenter, servers }).collect();
+            let forbidden = state.federation().forbidden_promotions().clone();
+
+            match state.succession() {
+                Some(succession) => Change::DatacentersAndSuccession(known, forbidden, Box::new(succession)),
+                None => Change::datacenters(known, forbidden),
+            }
         }),
         Table::Policies => record_table_update::<PolicyRecord>(state, from),
         Table::Tokens => record_table_update::<Token>(state, from),
@@ -172,8 +176,16 @@ fn full_sync_page<R: Record>(state: &State, from: Cursor) -> TableUpdate {
         put.push(record);
     }
 
+    // Equal copies must have equal cursors, or one would seem to have changes that the other lacks. Revision zero would
+    // start another full sync.
+    let revision = if state.cluster().supports(PRIMARY_HISTORY) {
+        R::history(state).last().max(Revision(1))
+    } else {
+        from.reading.unwrap_or_default()
+    };
+
     let page = Page { after: from.after, upto: None };
-    let to = Cursor { revision: from.reading.unwrap_or_default(), reading: None, after: None };
+    let to = Cursor { revision, reading: None, after: None };
     TableUpdate { change: R::change(Some(page), put, Vec::new()), to, is_all: true }
 }
 

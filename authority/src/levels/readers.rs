@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    COMMON_NAMES, EXPOSURE, EXTENDED_NAMES, FIRST, PERMISSIONS, PROMOTION_LIMITS, ROLES, ROTATION_SETTINGS,
-    SERVICE_NAMES, TOMBSTONES, TRUST, nested,
+    COMMON_NAMES, EXPOSURE, EXTENDED_NAMES, FIRST, PERMISSIONS, PRIMARY_HISTORY, PROMOTION_LIMITS, ROLES,
+    ROTATION_SETTINGS, SERVICE_NAMES, TOMBSTONES, TRUST, nested,
 };
 use crate::{
     access::acl::{PolicyId, Token},
@@ -89,11 +89,14 @@ impl Change {
                 Self::CaAndSwitches(table, controls)
             }
             Self::DatacentersAndLimits(known, _) if level < PROMOTION_LIMITS => Self::DatacentersAndServers(known),
+            Self::DatacentersAndSuccession(known, forbidden, _) if level < PRIMARY_HISTORY => {
+                Self::datacenters(known, forbidden).readable_at(level)
+            }
             Self::RevocationsAndTombstones { page, put, mut tombstones } => {
                 tombstones.retain(|tombstone| is_readable(tombstone, level));
                 Self::RevocationsAndTombstones { page, put, tombstones }
             }
-            // These variants contain only level 1 types, except for the last five, whose levels are checked above.
+            // These variants contain only level 1 types, except for the last six, whose levels are checked above.
             unchanged @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -103,6 +106,7 @@ impl Change {
             | Self::RevokedIssuers(_)
             | Self::CaAndSettings(..)
             | Self::DatacentersAndLimits(..)
+            | Self::DatacentersAndSuccession(..)
             | Self::PoliciesAndRoles { .. }
             | Self::PoliciesAndNames { .. }
             | Self::Withdrawals(_)) => unchanged,

@@ -15,6 +15,8 @@ use crate::{
 
 /// A primary that is not fenced within this time lifts its freeze, which also blocks revocations.
 pub const FREEZE_MAX: Duration = Duration::from_secs(15 * 60);
+/// A target that is not promoted within this time after the fencing declines, so that the old primary can resume.
+pub const FENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Identifies one attempt to move the primary role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

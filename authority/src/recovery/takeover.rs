@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::history::{LogPosition, PrimaryHistory};
 use crate::{
     access::acl::AccessorId,
     cluster::member::Member,
@@ -47,6 +48,19 @@ pub struct Takeover {
     pub position: ReplicaPosition,
     /// Whether an operator has confirmed that the lost servers cannot return.
     pub is_dismissed: bool,
+}
+
+/// This datacenter's latest declared return to an older state: `go-on-alone`, `--all-restored`, or a recovery from a
+/// backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollback {
+    pub at: Timestamp,
+    pub revision: Revision,
+    /// In a primary, how much of its own earlier log it still has.
+    pub position: Option<LogPosition>,
+    /// The awaited secondaries whose positions may be in the part of the log that this datacenter has written again.
+    /// Their handbacks adopt no roots, and delete tokens only by tombstone.
+    pub secondaries: BTreeSet<Name>,
 }
 
 /// The servers that a takeover replaces.
@@ -109,6 +123,9 @@ pub enum HandbackPart {
     RemovedDatacenter(Box<RemovedDatacenter>),
     RevokedServers(Vec<RevokedServer>),
     Tombstones(Vec<Tombstone>),
+    History(PrimaryHistory),
+    /// The datacenters whose promotion is forbidden, if the secondary may know of more than the primary.
+    ForbiddenPromotions(BTreeSet<Name>),
 }
 
 /// The place from which a root's key becomes available again.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    access::acl::AccessorId,
+    access::acl::{AccessorId, Token},
     id::{Digest, KeyId, Revision},
     issuance::{issuer::IssuerReference, trust::key_of},
     spiffe::TrustDomain,
@@ -140,6 +140,11 @@ impl Tombstones {
 
     pub fn contains(&self, subject: &Withdrawn) -> bool {
         !self.by_key.is_empty() && self.by_key.contains_key(&subject.key())
+    }
+
+    /// Returns whether this very token was deleted. The built-in tokens are never withdrawn.
+    pub fn has_deleted(&self, token: &Token) -> bool {
+        !token.accessor.is_reserved() && self.contains(&Tombstone::from(token).subject)
     }
 
     /// Returns the tombstones whose keys sort after `key`, in order.

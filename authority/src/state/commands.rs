@@ -15,6 +15,7 @@ mod handback;
 mod import;
 mod issuance;
 mod issuer_withdrawal;
+mod lost_changes;
 mod members;
 mod namespace_deletion;
 mod parties;
@@ -26,6 +27,7 @@ mod release;
 mod replication;
 mod restore;
 mod revocation;
+mod rollback;
 mod root_removal;
 mod rotation;
 mod switchover;
@@ -41,6 +43,7 @@ use crate::{
     id::NodeId,
     levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection},
+    recovery::command::RecoveryCommand,
     revocation::exposure::{Dismissal, RemovalDecision},
     x509::leaf_name::{LeafName, leaf_names},
 };
@@ -294,6 +297,7 @@ impl State {
             Command::Promote { root_key } => self.promote(change, root_key.as_ref(), false),
             Command::PromotePaused => self.promote(change, None, true),
             Command::Switchover(step) => self.switch_over(change, step),
+            Command::Recovery(command) => self.apply_recovery_command(change, command),
             Command::LimitPromotion(limit) => self.limit_promotion(change, limit),
             Command::Reattach { primary, is_successor } => self.reattach(change, primary, *is_successor),
             Command::ReattachDatacenter(admit) => self.reattach_datacenter(change, admit),
@@ -338,6 +342,34 @@ impl State {
             Command::ExtendLogins { evaluated, admitted } => {
                 Ok(self.access.extend_logins(change, &self.cluster, &self.roots, &self.revisions, *evaluated, admitted))
             }
+        }
+    }
+
+    fn apply_recovery_command(
+        &mut self,
+        change: &mut ApplyContext,
+        command: &RecoveryCommand,
+    ) -> Result<Outcome, Rejection> {
+        match command {
+            RecoveryCommand::RecordRollback { last_index } => Ok(self.record_rollback(change, *last_index)),
+            RecoveryCommand::Follow { former, primary, history, is_former_member } => {
+                self.follow_successor(change, former, (primary, history), *is_former_member)
+            }
+            RecoveryCommand::StepDown { primary } => self.attach(change, primary, false),
+            RecoveryCommand::PromoteMutual { root_key, history, pauses_before_activation } => {
+                self.promote_mutual(change, root_key.as_ref(), history, *pauses_before_activation)
+            }
+            RecoveryCommand::Certify(certificate) => self.recovery.certify(change, &self.cluster, certificate),
+            RecoveryCommand::PrepareResync { primary, inheritance } => {
+                self.prepare_resync(change, primary, inheritance)
+            }
+            RecoveryCommand::DismissLostChanges => Ok(self.recovery.dismiss_lost_changes()),
+            RecoveryCommand::SpendToken(secret) => Ok(self.recovery.spend_token(*secret)),
+            RecoveryCommand::PromoteTarget { id, providers, keys } => {
+                self.promote_target_with_keys(change, id, providers, keys)
+            }
+            RecoveryCommand::DeclineSwitchover(id) => self.decline_switchover(change, id),
+            RecoveryCommand::CancelSwitchover(id) => self.cancel_switchover(change, id),
         }
     }
 }

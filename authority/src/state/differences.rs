@@ -28,6 +28,7 @@ pub(super) enum Subject {
     RequestedRoot,
     SuccessionKey,
     Takeover,
+    Rollback,
     ExternalProviders,
     CredentialHistory,
     Migration,

@@ -47,6 +47,7 @@ use crate::{
     levels::readers::Reader,
     outcome::WatchKey,
     recovery::{
+        command::RecoveryRecord,
         restore::StagedChunk,
         switchover::Switchover,
         takeover::{ReplicaPosition, Takeover},
@@ -290,6 +291,7 @@ pub enum StateRecord {
     /// The pod agent whose removal deletes a login token.
     LoginAgent(AccessorId, Name),
     CredentialHolders(Arc<CredentialHolders>),
+    Recovery(RecoveryRecord),
 }
 
 impl StateRecord {

@@ -5,13 +5,18 @@
 //! - A takeover expires only after every secondary has handed back its records, and once its lost servers cannot sign
 //!   under a root in the trust bundle or an operator has dismissed them.
 //! - From feature level 4, the lost servers of recent takeovers are remembered, so that they are fenced if they return.
-//! - The handback hold exists only during a takeover.
-//! - A primary that a switchover has fenced stays fenced until it reattaches, or an operator removes the target.
+//! - The handback hold exists only during a takeover, or after a rollback.
+//! - A primary that a switchover has fenced stays fenced until it reattaches, the target declines, or an operator
+//!   removes the target.
+//! - Only a promotion, a switchover or a reattachment appends an epoch to a primary's history. A rollback does not.
 //! - At most one restore is staged, and its chunks have no gap.
 
 mod handback;
+pub(super) mod history;
 mod lifecycle;
+mod lost_changes;
 mod records;
+mod rollback;
 mod staged_restore;
 mod switchover;
 mod takeover;
@@ -21,10 +26,15 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::{
+    id::Digest,
+    key::Der,
     recovery::{
+        history::{LogPosition, PrimaryHistory},
+        lost_changes::{LossyResync, LostChange},
+        promotion::PromotionCertificate,
         restore::StagedChunk,
-        switchover::Switchover,
-        takeover::{ReplicaPosition, Takeover},
+        switchover::{Switchover, SwitchoverId},
+        takeover::{ReplicaPosition, Rollback, Takeover},
     },
     spiffe::Name,
 };
@@ -45,4 +55,17 @@ pub struct RecoveryState {
     former_position: Option<ReplicaPosition>,
     /// A finished switchover stays recorded, because an unreachable secondary learns of it later.
     switchover: Option<Arc<Switchover>>,
+    declined_switchover: Option<SwitchoverId>,
+    history: Arc<PrimaryHistory>,
+    /// A promoted datacenter keeps its former primary's key, to verify the certificate of its own promotion.
+    primary_succession_key: Option<Der>,
+    promotion_certificate: Option<Arc<PromotionCertificate>>,
+    /// The digests of the latest federation tokens that this datacenter has used, oldest first.
+    spent_tokens: Arc<Vec<Digest>>,
+    rollback: Option<Arc<Rollback>>,
+    /// Like `former_position`, for every table, and with the cluster whose log it refers to.
+    former_copy: Option<Arc<LogPosition>>,
+    lossy_resync: Option<Arc<LossyResync>>,
+    lost_changes: OrdSet<LostChange>,
+    unlisted_lost_changes: u64,
 }

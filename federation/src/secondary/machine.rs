@@ -363,6 +363,7 @@ impl SecondaryMachine {
         // Ignore messages from a stream that has since been closed.
         self.streams.get(&table)?.since?;
         let message = self.without_refused_roots(state, message);
+        self.status.lost_withdrawals.observe(state, table, &message);
 
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
@@ -373,7 +374,9 @@ impl SecondaryMachine {
 
         let progress = state.federation().replication_progress(table);
         let has_changed = message.change != Change::Nothing || message.to != progress.cursor;
-        let is_due = state.now().since(progress.last_contact) >= SYNC_RECORD_INTERVAL;
+        // A recorded contact ends the hold of a recovered secondary.
+        let is_due =
+            state.now().since(progress.last_contact) >= SYNC_RECORD_INTERVAL || state.recovery().has_handback_hold();
         if !has_changed && !is_due && progress.last_contact != Timestamp::EPOCH {
             stream.retry = Retry::default();
             status.last_error = None;

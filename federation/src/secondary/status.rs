@@ -9,6 +9,7 @@ use carrack_authority::{
 };
 use tokio::time::Instant;
 
+use super::lost_withdrawals::LostWithdrawals;
 use crate::ports::WanError;
 
 /// The reason why one of the primary's tables is not being replicated.
@@ -50,4 +51,5 @@ pub struct SecondaryStatus {
     pub refused_roots: Option<RefusedRoots>,
     /// The error from the last attempt to report this datacenter's rotation status, if it failed.
     pub report_error: Option<String>,
+    pub lost_withdrawals: LostWithdrawals,
 }

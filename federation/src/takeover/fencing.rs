@@ -58,17 +58,23 @@ pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingR
         });
     }
 
-    let is_urgent = state.recovery().takeover().is_some_and(|takeover| must_fence(state, takeover));
+    let is_urgent =
+        state.recovery().takeover().is_some_and(|takeover| !takeover.is_dismissed && must_fence(state, takeover));
     let next = (!attempts.is_empty()).then_some(if is_urgent { DIAL_INTERVAL } else { REMEMBERED_DIAL_INTERVAL });
     FencingRound { fenced: join_all(attempts).await.concat(), next }
 }
 
 fn must_fence(state: &State, takeover: &Takeover) -> bool {
+    if matches!(takeover.lost, LostServers::Own(_)) {
+        return !takeover.is_dismissed;
+    }
+
+    // A dismissal confirms that the disks are destroyed, but a backup can still bring the former primary back. With a
+    // history, the claim cannot fence it once it is the primary again.
+    let is_wanted = !takeover.is_dismissed || !state.recovery().history().is_empty();
+
     // Only the current primary supersedes another one, which may since have been promoted again.
-    let is_primary = state.cluster().primary().is_none() && state.cluster().superseded_by().is_none();
-    let applies =
-        matches!(takeover.lost, LostServers::Own(_)) || is_primary && !state.federation().has_rejoined(&takeover.lost);
-    applies && !takeover.is_dismissed
+    is_wanted && state.cluster().acts_as_primary() && !state.federation().has_rejoined(&takeover.lost)
 }
 
 /// Sends the notice of the takeover to each address. Returns the addresses at which a lost server accepted it.

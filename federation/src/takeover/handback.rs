@@ -6,7 +6,7 @@ use std::time::Duration;
 use carrack_authority::{
     State,
     id::FeatureLevel,
-    levels::{EXPOSURE, TAKEOVER, TOMBSTONES, WITHDRAWN_ISSUERS, readers::is_readable},
+    levels::{EXPOSURE, PRIMARY_HISTORY, TAKEOVER, TOMBSTONES, WITHDRAWN_ISSUERS, readers::is_readable},
     recovery::takeover::{HANDBACK_HOLD_MAX, HandbackPart},
 };
 use futures::future::BoxFuture;
@@ -58,6 +58,7 @@ fn level_of(part: &HandbackPart) -> FeatureLevel {
         }
         HandbackPart::Tombstones(batch) if is_readable(batch, TOMBSTONES) => TOMBSTONES,
         HandbackPart::Tombstones(_) => WITHDRAWN_ISSUERS,
+        HandbackPart::History(_) | HandbackPart::ForbiddenPromotions(_) => PRIMARY_HISTORY,
     }
 }
 

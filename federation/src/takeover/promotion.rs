@@ -1,8 +1,15 @@
-//! Decides whether a secondary may be promoted, and finds other datacenters that were promoted too.
+//! Decides whether a secondary may be promoted.
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{Rejection, State, federation::Datacenter, levels::TAKEOVER, roots::root::Root, spiffe::Name};
+use carrack_authority::{
+    Rejection, State,
+    federation::Datacenter,
+    levels::{PRIMARY_HISTORY, TAKEOVER},
+    recovery::{history::PrimaryHistory, promotion::RoleReport},
+    roots::root::Root,
+    spiffe::Name,
+};
 use futures::future::{BoxFuture, join, join_all};
 use tokio::time::timeout;
 
@@ -14,8 +21,25 @@ pub trait RolePort: Send + Sync {
     /// Returns whether any server of `datacenter` accepts a new connection from this server.
     fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
 
-    /// Returns whether `datacenter` acts as a primary, or `None` if it is unreachable or runs an older release.
-    fn is_primary<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<bool>>;
+    /// Returns whether the servers of `datacenter` respond, but reject this datacenter as unknown.
+    fn is_unknown_to<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
+
+    /// Returns the role of `datacenter`, or `None` if it is unreachable or runs an older release.
+    fn role<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<Role>>;
+}
+
+/// Another datacenter's response to a query for its role.
+#[derive(Clone, Debug)]
+pub struct Role {
+    /// Whether the datacenter acts as a primary, according to one server's possibly stale state.
+    pub is_primary: bool,
+    /// The linearizable report, or `None` if the datacenter is below feature level 6 or has no leader.
+    pub report: Option<RoleReport>,
+}
+
+/// Like [`RolePort::role`], with a timeout.
+pub async fn query_role(port: &dyn RolePort, datacenter: &Datacenter) -> Option<Role> {
+    timeout(ROLE_TIMEOUT, port.role(datacenter)).await.ok().flatten()
 }
 
 /// The checks that a review skips.
@@ -32,7 +56,10 @@ pub struct Promotion {
     /// The root under which the datacenter will issue.
     pub root: Arc<Root>,
     pub primary: Arc<Datacenter>,
+    /// Whether the primary must first be stopped.
     pub is_primary_reachable: bool,
+    /// The primary's history, if the primary is this datacenter's own secondary. It then stays a member.
+    pub mutual_history: Option<PrimaryHistory>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -82,29 +109,31 @@ pub async fn review(port: &dyn RolePort, state: &State, options: ReviewOptions) 
     if let Some(other) = promoted.into_iter().next() {
         return Err(PromotionError::OtherPromoted { other, own: own.datacenter.clone() });
     }
+
+    let mutual_history = if is_primary_reachable { history_if_mutual(port, state, primary).await } else { None };
+    let is_primary_reachable = is_primary_reachable && mutual_history.is_none();
     if is_primary_reachable && !options.is_plan {
         return Err(PromotionError::PrimaryReachable(primary.name.clone()));
     }
 
-    Ok(Promotion { root, primary: primary.clone(), is_primary_reachable })
+    Ok(Promotion { root, primary: primary.clone(), is_primary_reachable, mutual_history })
 }
 
-/// Returns the secondaries in `state` that respond and act as a primary.
-pub async fn promoted_secondaries(port: &dyn RolePort, state: &State) -> Vec<Name> {
-    // A primary's secondary that has handed back its records replicates from that primary.
-    let may_be_promoted = |datacenter: &Datacenter| {
-        state.cluster().primary().is_some() || state.recovery().awaits_handback(&datacenter.name)
-    };
+/// Returns the history of `primary` if it is this datacenter's secondary, so that the federation has no primary.
+async fn history_if_mutual(port: &dyn RolePort, state: &State, primary: &Datacenter) -> Option<PrimaryHistory> {
+    let own = state.cluster().identity().filter(|_| state.cluster().supports(PRIMARY_HISTORY))?;
+    let report = query_role(port, primary).await?.report?;
 
-    let mut queries = Vec::new();
-    for other in
-        state.federation().datacenters().filter(|datacenter| !datacenter.is_primary && may_be_promoted(datacenter))
-    {
-        queries.push(async move {
-            let role = timeout(ROLE_TIMEOUT, port.is_primary(other)).await;
-            role.is_ok_and(|role| role == Some(true)).then(|| other.name.clone())
-        });
-    }
+    (report.primary?.cluster == own.id).then_some(report.history)
+}
+
+/// Returns the other secondaries that respond and act as a primary.
+async fn promoted_secondaries(port: &dyn RolePort, state: &State) -> Vec<Name> {
+    let others = state.federation().datacenters().filter(|datacenter| !datacenter.is_primary);
+    let queries = others.map(|other| async move {
+        let role = query_role(port, other).await;
+        role.is_some_and(|role| role.is_primary).then(|| other.name.clone())
+    });
 
     join_all(queries).await.into_iter().flatten().collect()
 }

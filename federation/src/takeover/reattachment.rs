@@ -9,8 +9,9 @@ use std::time::Duration;
 use carrack_authority::{
     Command, Rejection, State,
     federation::{Datacenter, DatacenterInfo, Table},
-    id::FeatureLevel,
-    levels::TAKEOVER,
+    id::{Digest, FeatureLevel},
+    levels::{PRIMARY_HISTORY, TAKEOVER},
+    recovery::command::RecoveryCommand,
     time::Timestamp,
 };
 use futures::future::BoxFuture;
@@ -58,6 +59,8 @@ pub enum Phase {
     Unconfirmed,
     /// This datacenter trusts the new primary, which has not admitted it yet.
     Switched,
+    /// The token can never be used again, which this datacenter has not recorded yet.
+    Spent,
     Finished,
 }
 
@@ -65,6 +68,8 @@ pub enum Phase {
 pub struct Reattachment<'a> {
     pub log: &'a dyn Log,
     pub port: &'a dyn NewPrimaryPort,
+    /// The digest of the token's secret.
+    pub secret: Digest,
     pub started_at: Timestamp,
 }
 
@@ -74,8 +79,18 @@ impl Reattachment<'_> {
         match phase {
             Phase::Unconfirmed => self.switch(state).await,
             Phase::Switched => self.join(state).await,
+            Phase::Spent => self.spend(state).await,
             Phase::Finished => Ok(phase),
         }
+    }
+
+    async fn spend(&self, state: &State) -> Result<Phase, ReattachError> {
+        if !state.cluster().supports(PRIMARY_HISTORY) {
+            return Ok(Phase::Spent);
+        }
+
+        self.commit(RecoveryCommand::SpendToken(self.secret).into()).await?;
+        Ok(Phase::Finished)
     }
 
     /// Switches to the token's primary if the token is unused.
@@ -84,14 +99,22 @@ impl Reattachment<'_> {
             return Ok(Phase::Unconfirmed);
         }
 
+        // The token's issuer may be a compromised former primary, which would call the token unused.
+        if state.recovery().has_spent_token(&self.secret) {
+            log_unusable_token(state, "the token was already used, or its primary has rejected it");
+            return Ok(Phase::Finished);
+        }
+
         let Welcome { primary, replaced, superseded } = match self.port.welcome().await {
             Ok(welcome) => welcome,
             Err(error) => {
                 // If the token's addresses are outdated, replication from the current primary shows that it is old.
                 let is_connected =
                     state.federation().replication_progress(Table::Datacenters).last_contact > self.started_at;
-                if is_connected || matches!(error, ReattachError::Refused(_)) {
-                    return Ok(ignore_unusable_token(state, &error));
+                let is_refused = matches!(error, ReattachError::Refused(_));
+                if is_connected || is_refused {
+                    log_unusable_token(state, &error.to_string());
+                    return Ok(if is_refused { Phase::Spent } else { Phase::Finished });
                 }
                 tracing::warn!(%error, "cannot reattach with the federation token (--join-primary) yet; retrying");
                 return Ok(Phase::Unconfirmed);
@@ -107,8 +130,15 @@ impl Reattachment<'_> {
         }
 
         let is_superseded = state.cluster().identity().is_some_and(|own| superseded.contains(&own.id));
+        // The operator's token overrides the histories. The issuer need not be known here, and this datacenter need not
+        // remember the promotion that made it a second primary.
+        let steps_down = state.cluster().primary().is_none()
+            && state.cluster().supports(PRIMARY_HISTORY)
+            && (is_superseded || state.recovery().history().last_handover().is_some());
+
         match state.cluster().require(TAKEOVER).map(|()| state.check_may_reattach()) {
             Ok(Ok(())) => {}
+            Ok(Err(_)) if steps_down => {}
             // The successor has not fenced this former primary yet.
             Ok(Err(_)) if is_superseded => {
                 self.commit(Command::Supersede { datacenter: primary.name.clone(), cluster: primary.cluster }).await?;
@@ -124,7 +154,11 @@ impl Reattachment<'_> {
             .map(|current| current.cluster);
         let is_successor = current.is_some_and(|current| current == primary.cluster || Some(current) == replaced);
         let name = primary.name.clone();
-        self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;
+        if steps_down {
+            self.commit(RecoveryCommand::StepDown { primary }.into()).await?;
+        } else {
+            self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;
+        }
 
         let roots = state.roots().mesh().bundle().into_iter().map(|root| root.material.id.to_string());
         tracing::warn!(
@@ -173,18 +207,18 @@ impl Reattachment<'_> {
             primary = state.cluster().primary().map(|name| name.as_str()),
             "this datacenter has reattached to the primary"
         );
-        Ok(Phase::Finished)
+        Ok(Phase::Spent)
     }
 }
 
 /// Logs a token that its primary has not accepted. The primary advises creating another one, which a datacenter that
 /// has already joined may not need.
-fn ignore_unusable_token(state: &State, error: &ReattachError) -> Phase {
+fn log_unusable_token(state: &State, reason: &str) {
     if state.cluster().primary().is_none() || state.is_joining_primary() || state.recovery().is_reattaching() {
-        return ignore_token(&error.to_string());
+        ignore_token(reason);
+    } else {
+        ignore_token(&format!("this datacenter has already joined, and needs a token only to reattach ({reason})"));
     }
-
-    ignore_token(&format!("this datacenter has already joined, and needs a token only to reattach ({error})"))
 }
 
 fn ignore_token(reason: &str) -> Phase {

@@ -14,6 +14,8 @@ pub const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The HTTP header and gRPC metadata key that carries the machine-readable error code.
 pub const ERROR_CODE: &str = "x-carrack-error-code";
+/// The gRPC error code with which an agent tells [`IssueError::Fenced`] from a halt.
+pub const FENCED: &str = "fenced";
 /// The error code for [`IssueError::HaltUnknown`]: a secondary has had no contact with the primary for too long to know
 /// whether issuing is halted.
 pub const HALT_UNKNOWN: &str = "halt_unknown";
@@ -61,6 +63,9 @@ pub enum IssueError {
     /// An operator has halted issuing.
     #[error("issuing is halted in this datacenter; an operator can resume it with `carrack ca unhalt`")]
     Halted,
+    /// The datacenter is a former primary that is fenced. Clients see the same error code as in a halt.
+    #[error("{0}")]
+    Fenced(String),
     /// Issuing may be halted: this secondary has had no contact with the primary for too long.
     #[error("{0}")]
     HaltUnknown(String),

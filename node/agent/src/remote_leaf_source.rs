@@ -37,7 +37,7 @@ use tonic::{
 
 use crate::{
     data_directory::AgentIdentity,
-    issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
+    issue_error::{ERROR_CODE, FENCED, HALT_UNKNOWN, IssueError, NO_ROOM},
     leaf_source::{CachedLeaf, LeafSource, LeafTrust},
     server_connection::ServerLink,
     state_cache::StateCache,
@@ -141,7 +141,7 @@ impl RemoteLeafSource {
             IssueError::InvalidRequest(_) => "invalid_request",
             IssueError::PermissionDenied { .. } => "permission_denied",
             IssueError::RateLimited { .. } => "rate_limited",
-            IssueError::Halted | IssueError::HaltUnknown(_) => "halted",
+            IssueError::Halted | IssueError::Fenced(_) | IssueError::HaltUnknown(_) => "halted",
             IssueError::NoDiskSpace(_) => NO_ROOM,
             _ => "unavailable",
         };
@@ -292,6 +292,7 @@ fn issue_error_from_status(status: &Status) -> IssueError {
         }
         Code::ResourceExhausted => IssueError::RateLimited { reason: text, retry_after: Duration::from_secs(1) },
         Code::DeadlineExceeded => IssueError::OutcomeUnknown,
+        Code::FailedPrecondition if error_code(status) == Some(FENCED) => IssueError::Fenced(text),
         Code::FailedPrecondition => IssueError::Halted,
         Code::Unavailable if error_code(status) == Some(HALT_UNKNOWN) => IssueError::HaltUnknown(text),
         Code::Unavailable if error_code(status) == Some(NO_ROOM) => IssueError::NoDiskSpace(text),

@@ -50,7 +50,10 @@ use carrack_proto::{
         UploadCrlResponse, wan_server,
     },
 };
-use carrack_server::federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
+use carrack_server::{
+    cluster::rollback::PendingRollback,
+    federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX},
+};
 use futures::StreamExt;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
@@ -77,6 +80,7 @@ pub struct WanParts {
     pub signer: Arc<dyn IssuerSigner>,
     /// The rate and concurrency limits of each calling datacenter.
     pub shares: Arc<DatacenterQuotas>,
+    pub rollback: Arc<PendingRollback>,
     /// Becomes true when the server shuts down, which closes streams and blocking queries.
     pub stopped: watch::Receiver<bool>,
 }
@@ -98,6 +102,11 @@ impl WanService {
 
     fn state(&self) -> State {
         self.parts.log.state()
+    }
+
+    /// Refuses a secondary while another one may still hand back its revocation.
+    fn check_not_on_hold(&self, state: &State) -> Result<(), Status> {
+        self.parts.rollback.hold_reason(state).map_or(Ok(()), |reason| Err(Status::unavailable(reason)))
     }
 
     async fn record(&self, command: Command) -> Result<(), Status> {
@@ -160,6 +169,8 @@ impl wan_server::Wan for WanService {
 impl WanService {
     async fn sign_issuer(&self, request: Request<SignIssuerRequest>) -> Result<Response<SignIssuerResponse>, Status> {
         let peer = peer(&request)?;
+        self.check_not_on_hold(&self.state())?;
+
         let message = request.into_inner();
         let signing_request = IssuerSigningRequest {
             node: carrack_authority::id::NodeId(message.node_id),
@@ -192,6 +203,7 @@ impl WanService {
         let state = self.state();
         callers::check_may_read(&state, &peer, table)?;
         primary::check_may_replicate(&state, &peer.datacenter).map_err(status)?;
+        self.check_not_on_hold(&state)?;
 
         let permit = self.parts.shares.for_caller(&state, &peer).try_acquire_stream()?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "another \

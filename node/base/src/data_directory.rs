@@ -38,6 +38,8 @@ const IPV6: &str = "listens-on-ipv6";
 const RECOVERED_FROM: &str = "recovered-from";
 /// File with the store IDs of a [`Commitment`], one per line: the founder, and then all servers.
 const FOUNDER: &str = "founder";
+/// Marker file of a server whose operator has declared a rollback, until the datacenter has recorded it.
+const ROLLED_BACK: &str = "rolled-back";
 const KEYS: &str = "keys";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
@@ -419,6 +421,19 @@ impl DataDirectory {
         self.files
             .remove(SINGLE_SERVER_RECOVERY_FILE)
             .map_err(|source| io_error("delete", &self.root.join(SINGLE_SERVER_RECOVERY_FILE), source))
+    }
+
+    /// Returns `true` if this server has returned to an older state, which its datacenter has not recorded yet.
+    pub fn is_rolled_back(&self) -> Result<bool, DataDirectoryError> {
+        Ok(self.read_optional(ROLLED_BACK)?.is_some())
+    }
+
+    pub fn mark_rolled_back(&self) -> Result<(), DataDirectoryError> {
+        self.write_file(ROLLED_BACK, "")
+    }
+
+    pub fn clear_rollback_marker(&self) -> Result<(), DataDirectoryError> {
+        self.files.remove(ROLLED_BACK).map_err(|source| io_error("delete", &self.root.join(ROLLED_BACK), source))
     }
 
     fn read_optional(&self, name: &str) -> Result<Option<String>, DataDirectoryError> {

@@ -88,8 +88,31 @@ pub struct PromotionResponse {
     /// In a plan, a description of each kind of record that only the former primary has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
+    /// The epoch to certify. Absent in a plan, and unless every datacenter had feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<PromotionEpoch>,
+    /// The SHA-256 digest of the certificate of the succession key that can certify the promotion.
+    #[serde(default, rename = "SuccessionKeySHA256", skip_serializing_if = "Option::is_none")]
+    pub succession_key_sha256: Option<String>,
+    /// The expiry of the promotion's certificate, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certified_until: Option<String>,
     #[serde(flatten)]
     pub warnings: Warnings,
+}
+
+/// The changes that a datacenter had, and has overwritten with those of its primary after a recovery.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct LostChanges {
+    /// The responding datacenter.
+    pub datacenter: String,
+    /// The number of lost changes, including those that are not listed.
+    pub count: u64,
+    /// A description of up to 1,000 changes.
+    pub changes: Vec<String>,
+    /// In the primary, the secondaries that have reported lost changes of their own.
+    pub other_datacenters: Vec<String>,
 }
 
 /// The recovery keys to which carrack encrypts the secrets in backups.
@@ -115,4 +138,31 @@ pub struct PromotionRequest {
     /// Promotes a datacenter whose promotion is forbidden. The old primary keeps issuing if it returns.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub without_fencing: bool,
+    /// Certifies a committed promotion, so that the other secondaries follow it without a token. Needs feature level 6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<SignedPromotion>,
+}
+
+/// The signature of a promotion by the lost primary's succession key, which only its recovery key decrypts.
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+pub struct SignedPromotion {
+    /// The certificate's expiry, in milliseconds since the Unix epoch.
+    pub expires_at_ms: u64,
+    /// The ECDSA signature, in DER and base64.
+    pub signature: String,
+}
+
+/// The values that a promotion certificate covers.
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+pub struct PromotionEpoch {
+    /// The epoch that the promotion began.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// The former primary's last epoch.
+    #[serde(rename = "PreviousID")]
+    pub previous_id: String,
+    /// The promoted cluster.
+    #[serde(rename = "ClusterID")]
+    pub cluster_id: String,
 }

@@ -12,12 +12,15 @@ pub(crate) mod peer_dialer;
 pub mod peer_health;
 pub(crate) mod peers;
 pub mod quorum_check;
+pub mod rollback;
 pub mod transport;
 pub mod trust_task;
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use self::{absent_servers::ServerPresence, discovery::PeerDiscovery, peer_health::PeerHealth};
+use self::{
+    absent_servers::ServerPresence, discovery::PeerDiscovery, peer_health::PeerHealth, rollback::PendingRollback,
+};
 
 /// This server's view of the other servers of its datacenter.
 pub struct ClusterContext {
@@ -29,4 +32,5 @@ pub struct ClusterContext {
     pub peer_health: PeerHealth,
     /// Whether this server has caught up with the leader since the process started.
     pub has_caught_up: AtomicBool,
+    pub rollback: Arc<PendingRollback>,
 }

@@ -98,6 +98,11 @@ impl ServerContext {
         self.replica.exclusion_reason().map_or(Ok(()), |reason| Err(tonic::Status::unavailable(reason)))
     }
 
+    /// Returns why this server serves no trust bundle and issues nothing after a recovery, or `None` if it does.
+    pub fn hold_reason(&self, state: &carrack_authority::State) -> Option<String> {
+        self.cluster.rollback.hold_reason(state)
+    }
+
     /// Waits until this server has applied everything that was committed before it started, and has the current cluster
     /// time. Only the first successful call in a process waits.
     ///

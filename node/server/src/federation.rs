@@ -5,7 +5,9 @@ pub mod forwarding;
 pub mod handback;
 pub mod leaf_revocations;
 pub mod refresh_hint;
+pub mod roles;
 pub mod secondary;
+pub mod succession;
 pub mod switchover;
 pub mod wan;
 

@@ -19,6 +19,7 @@ pub mod remove_agents;
 pub mod reviewer_tokens;
 pub mod rotate;
 pub mod seal;
+pub mod second_primary;
 pub mod server_ca;
 pub mod service_accounts;
 pub mod sign;

@@ -8,6 +8,7 @@ pub mod capacity;
 pub mod federation;
 mod integration_problems;
 pub mod lingering_leaves;
+pub mod lost_changes;
 pub mod meshes;
 pub(crate) mod pod_names;
 mod postdated_leaves;

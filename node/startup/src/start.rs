@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_api::wan::{WanParts, WanService};
-use carrack_authority::cluster::member::Addresses;
+use carrack_authority::{cluster::member::Addresses, id::Revision};
 use carrack_base::{
     config::Config,
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
@@ -36,7 +36,10 @@ use carrack_server::{
     agent_feed::{AgentFeedContext, overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
     audit::{AuditLog, AuditPorts, objects},
     backup::Backups,
-    cluster::{ClusterContext, discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
+    cluster::{
+        ClusterContext, discovery::PeerDiscovery, peer_health::PeerHealth, rollback::PendingRollback,
+        transport::Transport,
+    },
     context::{ServerContext, ServerIdentityInfo},
     enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
     federation::{
@@ -173,6 +176,7 @@ pub(super) struct OpenedServer {
     metrics: Arc<Metrics>,
     replica: Replica,
     audit: Option<Arc<AuditLog>>,
+    rollback: Arc<PendingRollback>,
 }
 
 /// The channels on which API handlers receive updates from background tasks.
@@ -273,8 +277,19 @@ impl ServerBuilder {
         let clock = CertificateClock::new(self.ports.wall_clock.clone());
         let audit = self.start_audit_log(&data, &identity)?;
         let is_survivor = data.is_recovery_requested()?;
+
+        // Opening the log consumes `--all-restored`, but may still refuse `go-on-alone`, whose own file survives a crash.
+        if self.is_restored {
+            data.mark_rolled_back()?;
+        }
         let replica =
             self.open_replica(is_first_start, &data, &identity, &transport, audit.clone(), &clock.tls()).await?;
+        if is_survivor {
+            data.mark_rolled_back()?;
+        }
+
+        let last_index = data.is_rolled_back()?.then(|| Revision(replica.last_stored_index()));
+        let rollback = Arc::new(PendingRollback::new(last_index));
         clock.attach_replica(replica.clone());
         if let Some(audit) = audit.as_ref().filter(|_| is_survivor) {
             audit.record_quorum_recovery(replica.cluster_time()).await;
@@ -295,7 +310,7 @@ impl ServerBuilder {
         }
         transport.update_trust(&replica.state().state).map_err(StartError::OwnKeys)?;
 
-        Ok(OpenedServer { identity, transport, clock, data, metrics, replica, audit })
+        Ok(OpenedServer { identity, transport, clock, data, metrics, replica, audit, rollback })
     }
 
     fn start_audit_log(
@@ -328,7 +343,8 @@ impl ServerBuilder {
         let signer = ProviderSigner { providers, replica, entropy: self.ports.entropy.clone() };
         let signer = Arc::new(signer);
         let stopped = context.stopped.clone();
-        WanService::new(WanParts { log: log.clone(), signer, shares: Arc::default(), stopped })
+        let rollback = context.cluster.rollback.clone();
+        WanService::new(WanParts { log: log.clone(), signer, shares: Arc::default(), rollback, stopped })
     }
 
     async fn open_replica(
@@ -412,7 +428,8 @@ impl ServerBuilder {
             self.config.acl.token_staleness_max,
             self.config.halt_staleness_max,
         )
-        .with_renewal_limit(self.config.client_renewals_per_hour);
+        .with_renewal_limit(self.config.client_renewals_per_hour)
+        .with_rollback(opened.rollback.clone());
 
         let topics = Arc::new(Topics::new(replica.clone(), self.config.acl.token_staleness_max));
         let builtin = self.builtin();
@@ -475,6 +492,7 @@ impl ServerBuilder {
                 presence: Arc::default(),
                 peer_health: PeerHealth::default(),
                 has_caught_up: AtomicBool::new(false),
+                rollback: opened.rollback.clone(),
             },
             status: StatusContext::default(),
             settings: Settings::from(&self.config),

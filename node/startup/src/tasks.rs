@@ -17,7 +17,7 @@ use carrack_server::{
     catalog::write_instances,
     cluster::{
         disk_reserve::DiskReserveTask, leaderless::LeaderlessTask, member_record::MemberRecordTask, peer_health,
-        trust_task::TrustTask,
+        rollback::RollbackTask, trust_task::TrustTask,
     },
     context::ServerContext,
     enroll::{
@@ -33,6 +33,7 @@ use carrack_server::{
         leaf_revocations::ForwardRevocationsTask,
         refresh_hint::RefreshHintTask,
         secondary::replicate_from_primary,
+        succession::SuccessionTask,
         switchover::SwitchoverTask,
         wan::{PrimaryWanClient, ReplicaLog, WanChannels},
     },
@@ -42,7 +43,7 @@ use carrack_server::{
         compromise::CompromiseTask,
         dismiss_programs::DismissProgramsTask,
         federated_bundles::FederatedBundlesTask,
-        fence::{FenceTask, SecondPrimaryTask},
+        fence::FenceTask,
         initialize::InitializeTask,
         members::MembersTask,
         merge_intentions::MergeIntentionsTask,
@@ -54,6 +55,7 @@ use carrack_server::{
         reviewer_tokens::ReviewerTokensTask,
         rotate::RotateTask,
         seal::SealTask,
+        second_primary::SecondPrimaryTask,
         server_ca::ServerCaTask,
         service_accounts::ServiceAccountsTask,
         sign::{SERVER_CERTIFICATE_TTL, SignTask},
@@ -97,7 +99,7 @@ impl ServerBuilder {
         let mut reconcilers = self.reconcilers(opened, context, self.bootstrap_settings(primary));
 
         let after_setup = |task| AfterInitialSetup::wrap(task, context, &self.config.formation);
-        reconcilers.extend(self.join_primary_task(&opened.clock.tls())?.map(after_setup));
+        reconcilers.extend(self.join_primary_task(context, &opened.clock.tls())?.map(after_setup));
         if let Some(file) = &self.config.formation.join_secret_file {
             reconcilers.push(Arc::new(JoinSecretTask::new(context.replica.clone(), file.clone())));
         }
@@ -125,9 +127,11 @@ impl ServerBuilder {
 
         reconcilers.push(Arc::new(FenceTask::new(context.clone())));
         reconcilers.push(Arc::new(SecondPrimaryTask(context.clone())));
+        reconcilers.push(Arc::new(SuccessionTask::new(context.clone())));
+        reconcilers.push(Arc::new(RollbackTask(context.clone())));
         reconcilers.push(Arc::new(SwitchoverTask(context.clone())));
         reconcilers
-            .push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), leading_since: Default::default() }));
+            .push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), held_since: Default::default() }));
         if let Some(contact) = self.reattachment_contact(&opened.identity)? {
             reconcilers.push(after_setup(Arc::new(ReattachTask::new(log, contact))));
         }
@@ -258,12 +262,17 @@ impl ServerBuilder {
 
     /// Returns the task that joins this datacenter to the primary. Returns `None` if no federation token is stored,
     /// which is the case once the join has succeeded.
-    fn join_primary_task(&self, clock: &TlsClock) -> Result<Option<Arc<dyn Task>>, StartError> {
+    fn join_primary_task(
+        &self,
+        context: &ServerContext,
+        clock: &TlsClock,
+    ) -> Result<Option<Arc<dyn Task>>, StartError> {
         let token = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
         let keys = self.keys.clone();
         let network = self.ports.network.clone();
         let clock = clock.clone();
-        Ok(token.map(|_| Arc::new(JoinPrimaryTask { keys, network, clock }) as Arc<dyn Task>))
+        let replica = context.replica.clone();
+        Ok(token.map(|_| Arc::new(JoinPrimaryTask { keys, network, clock, replica }) as Arc<dyn Task>))
     }
 
     /// Adds the external WAN addresses from the federation token to the record of the primary.

@@ -2,6 +2,7 @@
 
 mod acl;
 mod digest;
+mod history;
 pub(super) mod intentions;
 mod names;
 pub mod rotation;
@@ -14,6 +15,9 @@ pub(super) mod withdrawals;
 use std::time::Duration;
 
 use bytes::Bytes;
+use std::collections::BTreeSet;
+
+use self::history::{history_from_wire, history_to_wire};
 use carrack_authority::{
     access::{
         acl::{AccessorId, PolicyId},
@@ -22,6 +26,7 @@ use carrack_authority::{
     federation::{CaTable, Change, Cursor, Datacenter, EmergencyControls, KnownDatacenter, KnownServers, Page, Table},
     id::{KeyId, NodeId, Revision, Serial},
     key::{Der, PublicKey},
+    recovery::history::Succession,
     revocation::{Revocation, RevokedIssuer},
     roots::{
         ca_config::CaConfig,
@@ -129,12 +134,13 @@ pub fn follow_response_to_wire(
         }
         Change::Datacenters(datacenters) => {
             let datacenters = datacenters.iter().map(|datacenter| datacenter_to_wire(datacenter, None)).collect();
-            let table = wan::DatacentersTable { datacenters, forbidden_promotions: Vec::new() };
+            let table = wan::DatacentersTable { datacenters, ..wan::DatacentersTable::default() };
             Some(wan::follow_response::Change::Datacenters(table))
         }
-        Change::DatacentersAndServers(known) => Some(datacenters_to_wire(known, Vec::new())),
-        Change::DatacentersAndLimits(known, forbidden) => {
-            Some(datacenters_to_wire(known, forbidden.iter().map(Name::to_string).collect()))
+        Change::DatacentersAndServers(known) => Some(datacenters_to_wire(known, &BTreeSet::new(), None)),
+        Change::DatacentersAndLimits(known, forbidden) => Some(datacenters_to_wire(known, forbidden, None)),
+        Change::DatacentersAndSuccession(known, forbidden, succession) => {
+            Some(datacenters_to_wire(known, forbidden, Some(succession)))
         }
         Change::Policies { page, put, deleted } => Some(wan::follow_response::Change::Policies(wan::PoliciesChange {
             page: page.as_ref().map(page_to_wire),
@@ -204,7 +210,16 @@ pub fn follow_response_from_wire(
         Some(wan::follow_response::Change::Datacenters(table)) => {
             let datacenters = table.datacenters.into_iter().map(datacenter_from_wire);
             let forbidden = table.forbidden_promotions.iter().map(|name| name_from_wire("datacenter", name));
-            Change::datacenters(datacenters.collect::<Result<_, _>>()?, forbidden.collect::<Result<_, _>>()?)
+            let (known, forbidden) = (datacenters.collect::<Result<_, _>>()?, forbidden.collect::<Result<_, _>>()?);
+
+            match table.history {
+                Some(history) => {
+                    let key = table.succession_key.map(|key| der_from_wire(&key));
+                    let succession = Succession { history: history_from_wire(history)?, key };
+                    Change::DatacentersAndSuccession(known, forbidden, Box::new(succession))
+                }
+                None => Change::datacenters(known, forbidden),
+            }
         }
         Some(wan::follow_response::Change::Policies(change)) => {
             let page = change.page.as_ref().map(page_from_wire).transpose()?;
@@ -333,10 +348,19 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
     })
 }
 
-fn datacenters_to_wire(known: &[KnownDatacenter], forbidden_promotions: Vec<String>) -> wan::follow_response::Change {
+fn datacenters_to_wire(
+    known: &[KnownDatacenter],
+    forbidden_promotions: &BTreeSet<Name>,
+    succession: Option<&Succession>,
+) -> wan::follow_response::Change {
     let datacenters = known.iter().map(|known| datacenter_to_wire(&known.datacenter, known.servers.as_ref())).collect();
 
-    wan::follow_response::Change::Datacenters(wan::DatacentersTable { datacenters, forbidden_promotions })
+    wan::follow_response::Change::Datacenters(wan::DatacentersTable {
+        datacenters,
+        forbidden_promotions: forbidden_promotions.iter().map(Name::to_string).collect(),
+        history: succession.map(|succession| history_to_wire(&succession.history)),
+        succession_key: succession.and_then(|succession| succession.key.as_ref()).map(der_to_wire),
+    })
 }
 
 fn datacenter_to_wire(datacenter: &Datacenter, servers: Option<&KnownServers>) -> wan::Datacenter {

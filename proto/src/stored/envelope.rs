@@ -113,6 +113,12 @@ kinds! {
     CrlInventory = 70,
     /// A CRL or CRL report that one datacenter sends to another.
     CrlItem = 71,
+    /// A datacenter's description of its role. This kind and the next two are sent from feature level 6.
+    Role = 72,
+    /// The history with which a datacenter claims to be the primary.
+    PrimaryHistory = 73,
+    /// The state from which a primary that awaits a handback has continued.
+    Inheritance = 74,
 }
 
 /// An error from decoding an envelope.

@@ -12,15 +12,16 @@ use crate::{
     },
     federation::Page,
     id::{Digest, Revision},
-    levels::{LOGINS, ROLES},
+    levels::{LOGINS, PRIMARY_HISTORY, ROLES},
     outcome::{Rejection, WatchKey},
-    revocation::tombstone::{Lineage, Tombstone},
+    revocation::tombstone::{Lineage, Tombstone, Tombstones},
     state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };
 
 impl AccessState {
-    /// Returns the primary's tokens that are not honored here because a local token has the same accessor ID or secret.
+    /// Returns the primary's tokens that are not honored here, because a local token has the same accessor ID or secret,
+    /// or because they were deleted before the primary returned to an older state.
     pub fn shadowed_tokens(&self, cluster: &ClusterState) -> impl Iterator<Item = &Arc<Token>> {
         self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|expiry| expiry > cluster.now()))
     }
@@ -110,9 +111,9 @@ impl AccessState {
     pub(in crate::state) fn replicate_tokens(
         &mut self,
         change: &mut ApplyContext,
-        page: Option<&Page>,
-        put: &[Token],
-        deleted: &[AccessorId],
+        cluster: &ClusterState,
+        tombstones: &Tombstones,
+        (page, put, deleted): (Option<&Page>, &[Token], &[AccessorId]),
     ) {
         // The primary's tombstones arrive on another stream, which may lag.
         let find =
@@ -132,18 +133,19 @@ impl AccessState {
         }
 
         for received in put {
-            self.replicate_token(change, received);
+            self.replicate_token(change, received, is_withdrawn(cluster, tombstones, received));
         }
     }
 
-    fn replicate_token(&mut self, change: &mut ApplyContext, received: &Token) {
+    fn replicate_token(&mut self, change: &mut ApplyContext, received: &Token, is_withdrawn: bool) {
         // Drop the token only if it has certainly expired. The primary would not resend it if a suspect cluster time
         // were set back.
         if received.expires_at.is_some_and(|expiry| expiry <= change.expiry_cutoff) {
             return self.remove_global_token(change, received.accessor);
         }
 
-        if self.shadowing_local_token(received).is_some() {
+        // A withdrawn token is kept with the shadowed ones, so that the table's digest still matches the primary's.
+        if is_withdrawn || self.shadowing_local_token(received).is_some() {
             self.remove_global_token(change, received.accessor);
             let created = change.revision();
             let modified = change.revision();
@@ -175,7 +177,12 @@ impl AccessState {
     /// Restores the replicated global tokens that a local token with the same accessor ID or secret no longer shadows.
     /// The primary does not resend them. Tokens that the primary has deleted in the meantime were already removed from
     /// the shadowed set.
-    pub(in crate::state) fn restore_shadowed_tokens(&mut self, change: &mut ApplyContext, cluster: &ClusterState) {
+    pub(in crate::state) fn restore_shadowed_tokens(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        tombstones: &Tombstones,
+    ) {
         if self.hidden_tokens.is_empty() || !change.touched.contains(&WatchKey::Tokens) {
             return;
         }
@@ -186,7 +193,8 @@ impl AccessState {
             // If another global token has the same secret, one of the two is outdated, and the primary will soon
             // replicate its deletion.
             let is_free = self.acl.token(token.accessor, Timestamp::EPOCH).is_none()
-                && self.acl.accessor_by_secret(&token.secret).is_none();
+                && self.acl.accessor_by_secret(&token.secret).is_none()
+                && !is_withdrawn(cluster, tombstones, &token);
 
             if has_expired || is_free {
                 self.hidden_tokens.remove(&token.accessor);
@@ -236,7 +244,7 @@ impl AccessState {
     }
 
     /// Returns a secondary's copies of the primary's tokens, including the shadowed ones.
-    pub(in crate::state) fn replicated_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
+    pub fn replicated_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.acl.tokens().filter(|token| !token.is_local).chain(self.hidden_tokens.values())
     }
 
@@ -255,6 +263,11 @@ impl AccessState {
         check::at_most("tokens", count, 2 * TOKENS_MAX)?;
         tokens.iter().try_for_each(|token| self.check_replicated_token(cluster, token))
     }
+}
+
+/// Returns whether a secondary must ignore a token, because the primary has lost its deletion.
+fn is_withdrawn(cluster: &ClusterState, tombstones: &Tombstones, token: &Token) -> bool {
+    cluster.supports(PRIMARY_HISTORY) && tombstones.has_deleted(token)
 }
 
 fn check_replicated_policy(policy: &Policy) -> Result<(), Rejection> {

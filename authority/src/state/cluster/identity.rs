@@ -52,7 +52,7 @@ impl ClusterState {
         }
     }
 
-    pub(crate) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
+    pub fn is_own_datacenter(&self, datacenter: &Name) -> bool {
         self.identity.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter)
     }
 

@@ -29,6 +29,11 @@ impl ClusterState {
         self.primary.as_ref()
     }
 
+    /// Returns whether this datacenter is a primary that is not fenced.
+    pub const fn acts_as_primary(&self) -> bool {
+        self.primary.is_none() && self.superseded_by.is_none()
+    }
+
     /// Rejects a write to global data if this datacenter is a secondary.
     pub fn require_primary(&self, what: &str) -> Result<(), Rejection> {
         match self.primary() {
@@ -62,6 +67,11 @@ impl ClusterState {
             change.touch(WatchKey::Cluster);
         }
         Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn lift_fence(&mut self, change: &mut ApplyContext) {
+        self.superseded_by = None;
+        change.touch(WatchKey::Cluster);
     }
 
     pub(in crate::state) fn replicate_halt(&mut self, change: &mut ApplyContext, is_halted: bool) {

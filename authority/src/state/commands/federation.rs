@@ -5,13 +5,14 @@ use uuid::Uuid;
 use crate::{
     federation::{AdmitDatacenter, KnownServers},
     outcome::{Outcome, Rejection},
+    recovery::history::EpochCause,
     spiffe::Name,
     state::{ApplyContext, State},
 };
 
 impl State {
-    /// Admits an existing datacenter, and waits for its handback. A token that was created for an awaited datacenter
-    /// replaces that datacenter's record.
+    /// Admits an existing datacenter, and waits for its handback. A token that was created for a member replaces that
+    /// member's record.
     pub(super) fn reattach_datacenter(
         &mut self,
         change: &mut ApplyContext,
@@ -23,7 +24,7 @@ impl State {
             return self.admit_datacenter(change, admit);
         };
 
-        let known = self.federation.datacenter(name).filter(|_| self.recovery.awaits_handback(name));
+        let known = self.federation.datacenter(name).filter(|member| self.recovery.may_reattach(member));
         let is_replaced =
             known.is_some_and(|known| known.cluster == admit.facts.cluster && known.created < token.created);
 
@@ -33,6 +34,7 @@ impl State {
         }
         admitted.admit_datacenter(change, admit)?;
         admitted.recovery.await_handback(name);
+        admitted.recovery.append_epoch(change, &self.cluster, EpochCause::Reattachment(admit.facts.cluster), None);
         *self = admitted;
         Ok(Outcome::Done)
     }

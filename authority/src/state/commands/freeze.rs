@@ -25,17 +25,27 @@ impl State {
             return self.decide(change, proposer, command);
         };
 
+        if self.has_global_effects(change, proposer, command) {
+            return Err(Rejection::WritesFrozen { to: switchover.to.clone() });
+        }
+
+        self.decide(change, proposer, command)
+    }
+
+    /// Returns whether the command would change global data if it were applied next.
+    pub fn writes_global_data(&self, proposer: NodeId, command: &Command) -> bool {
+        let change = ApplyContext::new(self.index + 1, self.now(), self.cluster.expiry_cutoff());
+        self.has_global_effects(&change, proposer, command)
+    }
+
+    fn has_global_effects(&self, change: &ApplyContext, proposer: NodeId, command: &Command) -> bool {
         let mut trial = self.clone();
         let mut effects = change.clone();
         effects.touched.clear();
 
         let is_accepted = trial.decide(&mut effects, proposer, command).is_ok();
         let writes_table = effects.has_replicated_changes() || FROZEN_KEYS.iter().any(|key| effects.has_touched(key));
-        if is_accepted && (writes_table || self.has_other_decisions(&trial)) {
-            return Err(Rejection::WritesFrozen { to: switchover.to.clone() });
-        }
-
-        self.decide(change, proposer, command)
+        is_accepted && (writes_table || self.has_other_decisions(&trial))
     }
 
     /// Compares the primary's decisions that share their watch key with local data or with the secondaries' reports.
@@ -57,7 +67,7 @@ impl State {
 /// Returns whether an operator needs the command to complete the switchover, or to recover from the loss of its target.
 fn is_exempt(command: &Command, target: &Name) -> bool {
     match command {
-        Command::Switchover(_) | Command::Reattach { .. } | Command::BootstrapAcl { .. } => true,
+        Command::Switchover(_) | Command::Recovery(_) | Command::Reattach { .. } | Command::BootstrapAcl { .. } => true,
         Command::RemoveDatacenter { name } | Command::RevokeDatacenter { name, includes_member: true, .. } => {
             name == target
         }

@@ -18,7 +18,7 @@ use crate::{
     },
     roots::root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     spiffe::Name,
-    state::{ApplyContext, State, check, federation::datacenters::check_facts},
+    state::{ApplyContext, State, check, federation::datacenters::check_facts, recovery::history::check_history},
 };
 
 impl State {
@@ -33,7 +33,19 @@ impl State {
             return Err(check::invalid(format!("the handback of `{name}`"), "the primary has not requested it"));
         }
 
+        // After a rollback, positions do not show whether a copy descends from this state. The absence of a root or a
+        // token from that copy then means nothing.
+        let rollback = self.recovery.rollback_awaiting(name).cloned();
+
         match part {
+            HandbackPart::Ca { position, table, controls } if rollback.is_some() => {
+                let inherited = rollback.and_then(|rollback| rollback.position).unwrap_or_default();
+                if *position > inherited.revision(Table::Ca) {
+                    self.roots.check_handed_back_ca(table, controls)?;
+                    self.merge_controls(change, controls);
+                }
+            }
+            HandbackPart::Tokens { .. } if rollback.is_some() => {}
             HandbackPart::Ca { position, table, controls } => return self.merge_ca(change, *position, table, controls),
             HandbackPart::CrossSignatures(signatures) => {
                 check::at_most("cross-signatures", signatures.len(), CROSS_SIGNATURES_MAX)?;
@@ -58,6 +70,14 @@ impl State {
                     self.access.merge_tokens(change, &self.cluster, taken_over, &lineage, page, tokens)?;
                 }
             }
+            HandbackPart::History(history) => {
+                check_history(history)?;
+                // A longer history can fence another primary, which a refused datacenter must not be able to do.
+                if self.claim_refusal(name).is_none() {
+                    self.recovery.merge_history(change, &self.cluster, history);
+                }
+            }
+            HandbackPart::ForbiddenPromotions(names) => self.merge_forbidden_promotions(change, names),
             HandbackPart::Done(facts, servers) => {
                 let facts = DatacenterInfo { name: name.clone(), cluster: *cluster, ..DatacenterInfo::clone(facts) };
                 check_facts(&facts)?;
@@ -109,15 +129,7 @@ impl State {
 
         let lineage = self.recovery.lineage_of_copy(&self.cluster, &self.revocation, position);
         merged.merge_roots(&mut merging, &takeover.roots, table, &lineage)?;
-
-        for tainted in &controls.tainted {
-            if merged.roots.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
-                merged.roots.put_tainted(&mut merging, &merged.cluster, tainted.clone());
-            }
-        }
-        if controls.is_halted {
-            merged.cluster.set_halt(&mut merging, true);
-        }
+        merged.merge_controls(&mut merging, controls);
 
         if let Some(active) = table.roots.iter().find(|root| merged.roots.is_active(&root.material.id)) {
             // A newer active root restarts the rotation, which must not undo the operator's pause.
@@ -135,6 +147,17 @@ impl State {
         *self = merged;
         *change = merging;
         Ok(Outcome::Done)
+    }
+
+    fn merge_controls(&mut self, change: &mut ApplyContext, controls: &EmergencyControls) {
+        for tainted in &controls.tainted {
+            if self.roots.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
+                self.roots.put_tainted(change, &self.cluster, tainted.clone());
+            }
+        }
+        if controls.is_halted {
+            self.cluster.set_halt(change, true);
+        }
     }
 
     /// Replaces the `inherited` roots with those in `table`. A root that has disappeared from the secondary's copy may

@@ -6,9 +6,12 @@ use crate::{
     federation::{Datacenter, Table},
     id::KeyId,
     outcome::{Outcome, Rejection},
-    recovery::takeover::LostServers,
+    recovery::{
+        history::{EpochCause, LogPosition, PrimaryHistory},
+        takeover::LostServers,
+    },
     roots::root::{Root, SealedKey},
-    state::{ApplyContext, State, check, cluster::recipients::check_sealed_key},
+    state::{ApplyContext, State, check, cluster::recipients::check_sealed_key, recovery::history::check_history},
 };
 
 impl State {
@@ -64,12 +67,48 @@ impl State {
         let mut position = self.recovery.replica_position(&self.federation);
         position.tokens = position.tokens.max(sync_revision.unwrap_or_default());
 
-        self.promote_parts(change, root_key);
+        let inherited = self.position_of_tables(&former.name);
+        self.promote_parts(change, root_key, EpochCause::Promotion, inherited);
         self.remove_datacenter(change, &former.name)?;
         self.roots.add_former_primary(change, &self.cluster, &former.name);
 
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);
+        self.finish_promotion(change, &root, pauses_before_activation)
+    }
+
+    /// Promotes this secondary although its primary runs, because each is the other's secondary. One of them was the
+    /// primary until a rollback, so no server is lost, and the secondaries' positions are in an unknown log.
+    pub(super) fn promote_mutual(
+        &mut self,
+        change: &mut ApplyContext,
+        root_key: Option<&(KeyId, SealedKey)>,
+        history: &PrimaryHistory,
+        pauses_before_activation: bool,
+    ) -> Result<Outcome, Rejection> {
+        check_history(history)?;
+        let (root, former) = self.prepare_promotion(change, root_key)?;
+
+        if !history.is_empty() && !self.recovery.history().extends(history) {
+            self.recovery.set_history(change, history);
+        }
+        self.recovery.end_history_with(change, &former);
+        self.federation.put_secondary(change, &former);
+        self.promote_parts(change, root_key, EpochCause::MutualPromotion, None);
+
+        self.recovery.limit_handbacks(change, &self.cluster);
+        self.recovery.start_handback_hold(change);
+        self.inherit_all_roots();
+        self.reset_change_histories(change);
+        self.finish_promotion(change, &root, pauses_before_activation)
+    }
+
+    fn finish_promotion(
+        &mut self,
+        change: &mut ApplyContext,
+        root: &Root,
+        pauses_before_activation: bool,
+    ) -> Result<Outcome, Rejection> {
         self.roots.share_banned_keys(change, &self.cluster);
 
         if let Some(own) = self.cluster.identity().cloned() {
@@ -84,7 +123,13 @@ impl State {
         )
     }
 
-    pub(super) fn promote_parts(&mut self, change: &mut ApplyContext, root_key: Option<&(KeyId, SealedKey)>) {
+    pub(super) fn promote_parts(
+        &mut self,
+        change: &mut ApplyContext,
+        root_key: Option<&(KeyId, SealedKey)>,
+        cause: EpochCause,
+        inherited: Option<LogPosition>,
+    ) {
         let Self {
             cluster,
             federation,
@@ -101,10 +146,11 @@ impl State {
         cluster.on_promote(change);
         federation.on_promote();
         roots.on_promote(change, cluster, root_key);
-        issuance.on_promote();
+        issuance.on_promote(change, cluster);
         access.on_promote(change);
         revocation.on_promote();
         recovery.on_promote(federation);
+        recovery.append_epoch(change, cluster, cause, inherited);
         catalog.on_federation_change();
     }
 }

@@ -65,6 +65,18 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Forbids the promotions that a secondary hands back. This primary's own promotion is a later decision.
+    pub(super) fn merge_forbidden_promotions(&mut self, change: &mut ApplyContext, names: &BTreeSet<Name>) {
+        let mut forbidden = self.federation.forbidden_promotions().clone();
+
+        for name in names.iter().filter(|name| !self.cluster.is_own_datacenter(name)) {
+            if forbidden.len() < FORBIDDEN_PROMOTIONS_MAX {
+                forbidden.insert(name.clone());
+            }
+        }
+        self.federation.set_forbidden_promotions(change, forbidden);
+    }
+
     fn confirm_server_ca(
         &mut self,
         change: &mut ApplyContext,

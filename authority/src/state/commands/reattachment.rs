@@ -1,11 +1,18 @@
 //! Attaches an existing datacenter to a primary that was promoted, recovered or rebuilt. The datacenter keeps its
 //! servers, agents, issuers and local records.
 
+use uuid::Uuid;
+
 use crate::{
     federation::Datacenter,
+    levels::PRIMARY_HISTORY,
     outcome::{Outcome, Rejection},
-    recovery::takeover::LostServers,
-    state::{ApplyContext, State, check, federation::datacenters::check_primary},
+    recovery::{
+        history::{LogPosition, PrimaryHistory},
+        takeover::LostServers,
+    },
+    roots::party::PartyId,
+    state::{ApplyContext, State, check, federation::datacenters::check_primary, recovery::history::check_history},
 };
 
 /// A switch to another primary.
@@ -15,6 +22,8 @@ pub(in crate::state) struct Reattachment<'a> {
     pub(in crate::state) was_primary: bool,
     /// Whether the new primary continues the history of this datacenter's former primary.
     pub(in crate::state) is_successor: bool,
+    /// The position of this datacenter's tables, from feature level 6.
+    pub(in crate::state) copy: Option<LogPosition>,
 }
 
 impl State {
@@ -27,8 +36,6 @@ impl State {
         Err(check::invalid("the reattachment", "this datacenter is a primary that was neither promoted nor superseded"))
     }
 
-    /// Switches this datacenter to another primary. `is_successor` is true if that primary continues the former one's
-    /// history, so that root activations and revisions are comparable.
     pub(super) fn reattach(
         &mut self,
         change: &mut ApplyContext,
@@ -36,10 +43,67 @@ impl State {
         is_successor: bool,
     ) -> Result<Outcome, Rejection> {
         self.check_may_reattach()?;
+        self.attach(change, primary, is_successor)
+    }
+
+    /// Switches this secondary from the cluster `former` to a primary that has succeeded it.
+    pub(super) fn follow_successor(
+        &mut self,
+        change: &mut ApplyContext,
+        former: &Uuid,
+        (primary, history): (&Datacenter, &PrimaryHistory),
+        is_former_member: bool,
+    ) -> Result<Outcome, Rejection> {
+        self.federation.check_primary_cluster(&self.cluster, former)?;
+        check_history(history)?;
+
+        // The position in the former primary's log means nothing to a primary that has inherited another log.
+        let is_successor = history.last_handover().is_some_and(|(previous, _)| previous.cluster == *former);
+        if is_former_member {
+            self.attach_keeping_members(change, primary, is_successor)?;
+        } else {
+            self.attach(change, primary, is_successor)?;
+        }
+
+        self.recovery.set_history(change, history);
+        Ok(Outcome::Done)
+    }
+
+    /// Like [`Self::attach`], if the former primary stays in the federation.
+    pub(super) fn attach_keeping_members(
+        &mut self,
+        change: &mut ApplyContext,
+        primary: &Datacenter,
+        is_successor: bool,
+    ) -> Result<(), Rejection> {
+        let members = self.federation.clone();
+        let history = self.recovery.history().clone();
+        let former = self.cluster.primary().or(self.cluster.identity().map(|own| &own.datacenter)).cloned();
+
+        self.attach(change, primary, is_successor)?;
+        self.federation.restore_members(change, &members);
+        self.recovery.set_history(change, &history);
+
+        // The former primary's workloads keep receiving the trust bundle.
+        if let Some(former) = former {
+            self.roots.remove_party(change, &PartyId::Datacenter(former));
+        }
+        Ok(())
+    }
+
+    /// Switches this datacenter to another primary. `is_successor` is true if that primary continues the former one's
+    /// log, so that root activations and revisions are comparable.
+    pub(super) fn attach(
+        &mut self,
+        change: &mut ApplyContext,
+        primary: &Datacenter,
+        is_successor: bool,
+    ) -> Result<Outcome, Rejection> {
         if let Some(own) = self.cluster.identity() {
             check_primary(primary, &own.datacenter, &own.id)?;
         }
 
+        let copy = self.position_of_tables(&primary.name).filter(|_| self.cluster.supports(PRIMARY_HISTORY));
         let was_primary = self.cluster.primary().is_none();
         if was_primary {
             for name in Vec::from_iter(self.federation.datacenter_names().cloned()) {
@@ -53,7 +117,11 @@ impl State {
             self.roots.add_former_primary(change, &self.cluster, former);
         }
 
-        self.reattach_parts(change, &Reattachment { primary, was_primary, is_successor: is_successor && !was_primary });
+        let is_successor = is_successor && !was_primary;
+        self.reattach_parts(change, &Reattachment { primary, was_primary, is_successor, copy });
+
+        // A token overrides the history. Without one, no earlier promotion certificate can undo the operator's choice.
+        self.recovery.set_history(change, &PrimaryHistory::default());
         Ok(Outcome::Done)
     }
 

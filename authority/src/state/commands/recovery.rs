@@ -5,7 +5,7 @@ use crate::{
     cluster::member::{FIRST_NODE_MAX, Member},
     federation::Table,
     id::Revision,
-    levels::TAKEOVER,
+    levels::{PRIMARY_HISTORY, TAKEOVER},
     outcome::{Rejection, WatchKey},
     recovery::takeover::{LostServers, Recovery, ReplicaPosition},
     revocation::{
@@ -31,6 +31,7 @@ impl State {
             tokens: self.revisions.table_revision(Table::Tokens),
         };
         let backup_revision = Revision(self.index);
+        let log_position = self.own_log_position(backup_revision);
         self.apply(*index, &Entry { stamp: *now, proposals: Vec::new() });
 
         let change = &mut ApplyContext::new(*index, self.now(), self.cluster.expiry_cutoff());
@@ -42,6 +43,10 @@ impl State {
         }
 
         self.raise_feature_level(change, self.cluster.feature_level(), member.supports)?;
+        if self.cluster.supports(PRIMARY_HISTORY) {
+            // The indexes of a recovered datacenter grow, so its secondaries make complete handbacks.
+            self.recovery.put_rollback(change, log_position, []);
+        }
         self.recover_parts(change, member, server_root);
         self.cluster.require(TAKEOVER)?;
 

@@ -10,9 +10,10 @@ use crate::{
     },
     id::KeyId,
     issuance::trust::{BUNDLES_MAX, FederatedBundle, JWT_KEYS_MAX, JwtKey, PUBLIC_KEY_BYTES_MAX},
+    key::CERTIFICATE_BYTES_MAX,
     outcome::{Outcome, Rejection},
     plan::compromise::had_server_root,
-    recovery::promotion::FORBIDDEN_PROMOTIONS_MAX,
+    recovery::{history::Succession, promotion::FORBIDDEN_PROMOTIONS_MAX},
     revocation::{REASON_BYTES_MAX, exposure::Withdrawals, tombstone::Tombstone},
     roots::{
         mesh::{ANCHORS_MAX, LinkerdAnchors},
@@ -22,6 +23,7 @@ use crate::{
     state::{
         ApplyContext, State, check,
         federation::{bundles::check_bundle, datacenters::check_servers},
+        recovery::history::check_history,
     },
 };
 
@@ -35,6 +37,7 @@ impl State {
         self.federation.check_next_update(&self.cluster, update)?;
         self.check_replicated_change(*table, received)?;
 
+        let before = self.state_before_losses(update);
         match received {
             federation::Change::Nothing => {}
             federation::Change::Ca(ca) => self.replicate_ca(change, ca),
@@ -48,10 +51,13 @@ impl State {
                 self.federation.replicate_datacenters(change, &self.cluster, &datacenters.iter().collect::<Vec<_>>())
             }
             federation::Change::DatacentersAndServers(known) => {
-                self.replicate_federation(change, known, BTreeSet::new())
+                self.replicate_federation(change, update, known, BTreeSet::new(), &Succession::default())
             }
             federation::Change::DatacentersAndLimits(known, forbidden) => {
-                self.replicate_federation(change, known, forbidden.clone())
+                self.replicate_federation(change, update, known, forbidden.clone(), &Succession::default())
+            }
+            federation::Change::DatacentersAndSuccession(known, forbidden, succession) => {
+                self.replicate_federation(change, update, known, forbidden.clone(), succession)
             }
             federation::Change::Policies { page, put, deleted } => {
                 self.access.replicate_policies(change, page.as_ref(), put, deleted);
@@ -67,7 +73,8 @@ impl State {
                 self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
             }
             federation::Change::Tokens { page, put, deleted } => {
-                self.access.replicate_tokens(change, page.as_ref(), put, deleted)
+                let tombstones = self.revocation.tombstones();
+                self.access.replicate_tokens(change, &self.cluster, tombstones, (page.as_ref(), put, deleted))
             }
             federation::Change::Intentions { page, put, deleted } => {
                 self.access.replicate_intentions(change, page.as_ref(), put, deleted)
@@ -79,6 +86,10 @@ impl State {
             }
             federation::Change::RevokedIssuers(issuers) => self.replicate_revoked_issuers(change, issuers),
             federation::Change::Withdrawals(withdrawals) => self.replicate_withdrawals(change, withdrawals),
+        }
+
+        if let Some(before) = before {
+            self.record_losses(&before, update);
         }
 
         self.federation.advance_cursor(change, update);
@@ -106,6 +117,12 @@ impl State {
             }
             (federation::Change::DatacentersAndLimits(known, forbidden), Table::Datacenters) => {
                 check::at_most("forbidden promotions", forbidden.len(), FORBIDDEN_PROMOTIONS_MAX)?;
+                self.check_known_datacenters(known)
+            }
+            (federation::Change::DatacentersAndSuccession(known, forbidden, succession), Table::Datacenters) => {
+                check::at_most("forbidden promotions", forbidden.len(), FORBIDDEN_PROMOTIONS_MAX)?;
+                check_history(&succession.history)?;
+                succession.key.iter().try_for_each(|key| check::der("a succession key", key, CERTIFICATE_BYTES_MAX))?;
                 self.check_known_datacenters(known)
             }
             (federation::Change::Policies { put, .. }, Table::Policies) => self.access.check_replicated_policies(put),
@@ -163,12 +180,15 @@ impl State {
     fn replicate_federation(
         &mut self,
         change: &mut ApplyContext,
+        update: &ReplicationUpdate,
         known: &[KnownDatacenter],
         forbidden_promotions: BTreeSet<Name>,
+        succession: &Succession,
     ) {
         self.federation.replicate_datacenters(change, &self.cluster, &datacenters_of(known));
         self.federation.replicate_servers(change, known);
         self.federation.set_forbidden_promotions(change, forbidden_promotions);
+        self.recovery.replicate_succession(change, update.primary, succession);
     }
 
     fn replicate_ca_table(

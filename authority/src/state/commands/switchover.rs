@@ -8,10 +8,14 @@ use crate::{
     levels::{SWITCHOVER, readers::Reader},
     outcome::{Outcome, Rejection},
     recovery::{
+        history::{EpochCause, LogPosition},
         switchover::{Switchover, SwitchoverCommand, SwitchoverId, SwitchoverPhase, SwitchoverReport},
-        takeover::{LostServers, ReplicaPosition},
+        takeover::{LostServers, ReplicaPosition, RootKeyLocation},
     },
-    roots::{party::PartyId, root::SealedKey},
+    roots::{
+        external_ca::ProviderWrite,
+        root::{ROOTS_MAX, SealedKey},
+    },
     spiffe::Name,
     state::{ApplyContext, State, check},
     text::redacted::Redacted,
@@ -97,7 +101,7 @@ impl State {
             SwitchoverCommand::Confirm(id) => (id, SwitchoverPhase::Confirmed),
             SwitchoverCommand::Reattach { id, .. } => (id, SwitchoverPhase::Reattached),
         };
-        if self.recovery.switchover().is_some_and(|current| current.id == *id && current.phase >= phase) {
+        if self.has_reached(id, phase) {
             return Ok(Outcome::Done);
         }
 
@@ -148,6 +152,10 @@ impl State {
             return Err(refusal("this datacenter is not its target"));
         }
 
+        if self.recovery.declined_switchover() == Some(id) {
+            return Err(refusal("this datacenter has declined it"));
+        }
+
         // A delayed request of an abandoned attempt must not replace the record of a later one.
         let current = self.recovery.switchover_in(SwitchoverPhase::Verified);
         if current.is_some_and(|current| current.revision > id.revision) {
@@ -186,7 +194,7 @@ impl State {
         self.require_phase(id, SwitchoverPhase::Verified)?;
         let (_, former) = self.prepare_promotion(change, root_key)?;
 
-        self.promote_parts(change, root_key);
+        self.promote_parts(change, root_key, EpochCause::Switchover, Some(LogPosition::at_end(former.cluster)));
         self.federation.put_secondary(change, &former);
 
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
@@ -215,22 +223,92 @@ impl State {
             self.require_phase(id, SwitchoverPhase::Fenced)?;
         }
 
-        let members = self.federation.clone();
         let fenced_at = self
             .recovery
             .switchover()
             .filter(|current| current.phase == SwitchoverPhase::Fenced)
             .map(|current| current.since);
 
-        self.reattach(change, primary, true)?;
-        self.federation.restore_members(change, &members);
+        self.attach_keeping_members(change, primary, true)?;
         if let Some(fenced_at) = fenced_at {
             self.federation.start_staleness_limits(fenced_at);
         }
-
-        // The old primary stays a member, so its workloads keep receiving the trust bundle.
-        self.roots.remove_party(change, &PartyId::Datacenter(id.from.clone()));
         Ok(())
+    }
+
+    /// Promotes the target together with all of its keys, so that its leader can confirm without the operator.
+    pub(super) fn promote_target_with_keys(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &SwitchoverId,
+        providers: &[ProviderWrite],
+        keys: &[(KeyId, RootKeyLocation)],
+    ) -> Result<Outcome, Rejection> {
+        if self.has_reached(id, SwitchoverPhase::Promoted) {
+            return Ok(Outcome::Done);
+        }
+        check::at_most("root keys", keys.len().max(providers.len()), ROOTS_MAX)?;
+
+        // The changes are applied to copies, so that a rejected key discards the promotion.
+        let mut promoted = self.clone();
+        let mut effects = change.clone();
+        promoted.promote_target(&mut effects, id, None)?;
+        for write in providers {
+            promoted.roots.write_provider(&mut effects, &promoted.cluster, write)?;
+        }
+        for (root, key) in keys {
+            promoted.restore_root_key(&mut effects, root, key)?;
+        }
+
+        if promoted.roots.mesh().active().is_none_or(|active| active.material.is_key_lost()) {
+            return Err(refusal("the key of the active root is missing"));
+        }
+        promoted.recovery.enter_switchover_phase(&mut effects, id, SwitchoverPhase::Promoted);
+
+        *self = promoted;
+        *change = effects;
+        Ok(Outcome::Done)
+    }
+
+    /// Excludes the promotion of this secondary in one switchover. The log of the target orders that decision and the
+    /// promotion, so exactly one of the two datacenters continues as the primary.
+    pub(super) fn decline_switchover(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &SwitchoverId,
+    ) -> Result<Outcome, Rejection> {
+        if self.cluster.primary() != Some(&id.from) || !self.cluster.is_own_datacenter(&id.to) {
+            return Err(refusal(format!("`{}` is no longer a secondary of `{}`", id.to, id.from)));
+        }
+
+        self.recovery.decline_switchover(change, id);
+        Ok(Outcome::Done)
+    }
+
+    /// Makes a fenced primary the primary again. The proposer has read that the target has declined.
+    pub(super) fn cancel_switchover(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &SwitchoverId,
+    ) -> Result<Outcome, Rejection> {
+        if self.recovery.switchover_in(SwitchoverPhase::Fenced) != Some(id) {
+            return Ok(Outcome::Done);
+        }
+
+        self.recovery.forget_switchover(change, id);
+        if self.cluster.superseded_by() == Some(&id.to) {
+            self.cluster.lift_fence(change);
+        }
+
+        // A fenced primary accepts no handback, so the hold of its rollback may have expired without one.
+        if self.recovery.awaited_handbacks().next().is_some() {
+            self.recovery.start_handback_hold(change);
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn has_reached(&self, id: &SwitchoverId, phase: SwitchoverPhase) -> bool {
+        self.recovery.switchover().is_some_and(|current| current.id == *id && current.phase >= phase)
     }
 
     fn require_phase(&self, id: &SwitchoverId, phase: SwitchoverPhase) -> Result<(), Rejection> {

@@ -31,10 +31,15 @@ impl State {
         self.inherit_all_roots();
 
         if self.cluster.primary().is_none() {
-            // The reset also discards the history entries of this command so far.
-            self.store_pending(change);
-            self.revisions.reset_histories(change);
+            self.reset_change_histories(change);
         }
+    }
+
+    /// Makes every secondary resynchronize its tables.
+    pub(super) fn reset_change_histories(&mut self, change: &mut ApplyContext) {
+        // The reset also discards the history entries of this command so far.
+        self.store_pending(change);
+        self.revisions.reset_histories(change);
     }
 
     pub(super) fn inherit_all_roots(&mut self) {

@@ -48,7 +48,7 @@ impl FederationState {
             let reason = format!("the token must expire in the future, at most {days} days after {}", change.now);
             return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
         }
-        if !recovery.awaits_handback(&token.datacenter) {
+        if !self.datacenter(&token.datacenter).is_some_and(|member| recovery.may_reattach(member)) {
             self.check_free_name(cluster, &token.datacenter)?;
         }
 
@@ -159,6 +159,15 @@ impl FederationState {
         let expired = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.expiry_cutoff);
 
         for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
+            self.delete_federation_token(change, &secret);
+        }
+    }
+
+    /// Deletes the tokens that a rollback may have made usable again.
+    pub(in crate::state) fn delete_unused_federation_tokens(&mut self, change: &mut ApplyContext) {
+        let unused = self.federation_tokens.values().filter(|token| token.consumed.is_none());
+
+        for secret in Vec::from_iter(unused.map(|token| token.secret)) {
             self.delete_federation_token(change, &secret);
         }
     }

@@ -16,7 +16,11 @@ impl FederationState {
         self.replication_progress.get(&table).copied().unwrap_or_default()
     }
 
-    fn check_primary_cluster(&self, cluster: &ClusterState, cluster_id: &Uuid) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_primary_cluster(
+        &self,
+        cluster: &ClusterState,
+        cluster_id: &Uuid,
+    ) -> Result<(), Rejection> {
         let Some(name) = cluster.primary() else {
             return Err(check::invalid("the replicated data", "this datacenter is the primary"));
         };

@@ -5,6 +5,7 @@ use super::IssuanceState;
 use crate::{
     access::acl::Role,
     federation::Datacenter,
+    levels::PRIMARY_HISTORY,
     state::{
         ApplyContext, ClusterState, FederationState, RevocationState, RootsState, commands::reattachment::Reattachment,
     },
@@ -25,7 +26,7 @@ impl IssuanceState {
         } = self;
     }
 
-    pub(in crate::state) fn on_promote(&mut self) {
+    pub(in crate::state) fn on_promote(&mut self, change: &mut ApplyContext, cluster: &ClusterState) {
         let Self {
             // The datacenter continues to issue with its own keys.
             issuers: _,
@@ -37,6 +38,13 @@ impl IssuanceState {
             named_services: _,
             jwt_keys: _,
         } = self;
+
+        // This datacenter publishes these keys, but has no primary left to which it could confirm that.
+        if let Some(own) = cluster.identity().filter(|_| cluster.supports(PRIMARY_HISTORY)) {
+            for key in self.jwt_keys_to_confirm(cluster) {
+                self.confirm_jwt_key(change, &key, &own.datacenter);
+            }
+        }
     }
 
     pub(in crate::state) fn on_reattach(&mut self, reattachment: &Reattachment) {

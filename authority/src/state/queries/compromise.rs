@@ -7,6 +7,7 @@ use uuid::Uuid;
 use crate::{
     id::{KeyId, NodeId},
     levels::EXPOSURE,
+    levels::PRIMARY_HISTORY,
     revocation::{exposure::RootWarning, tombstone::Withdrawn},
     roots::root::Root,
     spiffe::Name,
@@ -57,6 +58,16 @@ impl State {
         self.revocation.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
             || self.revocation.revoked_datacenter_under(&self.cluster, &root.material.id).is_some()
             || (self.cluster.primary().is_none() && self.revocation.was_root_revoked(&root.material.id))
+            || self.has_lost_taint(root)
+    }
+
+    /// Returns whether a handback has banned the key of a root that it could not taint. That root was tainted after its
+    /// retirement, and is active again because the primary has returned to an older state.
+    fn has_lost_taint(&self, root: &Root) -> bool {
+        self.cluster.supports(PRIMARY_HISTORY)
+            && self.cluster.primary().is_none()
+            && self.roots.has_banned_key(&root.material)
+            && self.roots.tainted(&root.material.id).is_none()
     }
 
     /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a

@@ -116,6 +116,7 @@ impl State {
             | Command::PromotePaused
             | Command::LimitPromotion(_)
             | Command::Switchover(_)
+            | Command::Recovery(_)
             | Command::Reattach { .. }
             | Command::ReattachDatacenter(_)
             | Command::MergeHandback { .. }

@@ -1,7 +1,7 @@
 //! Builds the records that a secondary hands back after a takeover.
 
 use crate::{
-    federation::{EmergencyControls, Page, RemoteIssuer},
+    federation::{EmergencyControls, Page, RemoteIssuer, Table},
     id::Revision,
     levels::{TOMBSTONES, readers::is_readable},
     recovery::takeover::{HANDBACK_HOLD_MAX, HandbackPart},
@@ -96,6 +96,14 @@ impl State {
             }
         }
 
+        let forbidden = self.federation.forbidden_promotions();
+        if !forbidden.is_empty() && self.recovery.lossy_resync_of(Table::Datacenters).is_some() {
+            parts.push(HandbackPart::ForbiddenPromotions(forbidden.clone()));
+        }
+        if !self.recovery.history().is_empty() {
+            parts.push(HandbackPart::History(self.recovery.history().clone()));
+        }
+
         parts.push(HandbackPart::Done(Box::new(own.into()), self.cluster.own_servers()));
         parts
     }
@@ -107,7 +115,7 @@ impl State {
                 self.cluster.primary().into_iter().chain(self.recovery.awaited_handbacks()).map(Name::as_str),
             );
             format!(
-                "this datacenter was recovered from a backup, and waits for the revocations that {} may have. It \
+                "this datacenter was recovered from an older state, and waits for the revocations that {} may have. It \
                  serves no trust bundle and issues no certificates until then, for at most {} s",
                 names.join(", "),
                 HANDBACK_HOLD_MAX.as_secs()

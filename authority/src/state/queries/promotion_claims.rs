@@ -6,15 +6,79 @@
 use std::collections::BTreeSet;
 
 use crate::{
+    federation::Datacenter,
     id::NodeId,
-    levels::{PROMOTION_LIMITS, TAKEOVER, readers::Reader},
-    recovery::promotion::ClaimRefusal,
+    levels::{PRIMARY_HISTORY, PROMOTION_LIMITS, TAKEOVER, readers::Reader},
+    recovery::{
+        history::{PrimaryHistory, Succession},
+        promotion::{ClaimRefusal, ClaimVerdict, RoleReport},
+    },
     revocation::exposure::RevokedServer,
     spiffe::Name,
     state::State,
 };
 
 impl State {
+    /// Describes this datacenter's role to another one. Returns `None` below feature level 6.
+    pub fn role_report(&self) -> Option<RoleReport> {
+        let primary = self.cluster.primary().and_then(|name| self.federation.datacenter(name));
+
+        self.cluster.supports(PRIMARY_HISTORY).then(|| RoleReport {
+            primary: primary.map(|primary| Datacenter::clone(primary)),
+            is_fenced: self.cluster.superseded_by().is_some(),
+            history: self.recovery.history().clone(),
+            certificate: self.recovery.promotion_certificate().cloned(),
+            switchover: self.recovery.switchover().cloned(),
+            declined: self.recovery.declined_switchover().cloned(),
+        })
+    }
+
+    /// Returns the records that this primary replicates with its datacenters, once it has a history.
+    pub(crate) fn succession(&self) -> Option<Succession> {
+        let history = self.recovery.history();
+        let key = self.roots.succession_key().map(|key| key.certificate.clone());
+
+        (!history.is_empty()).then(|| Succession { history: history.clone(), key })
+    }
+
+    /// Decides how this primary responds to the claim of `claimant`. `is_promotion` is true if the claimant states that
+    /// it was promoted to replace this very primary.
+    pub fn judge_claim(&self, claimant: &Datacenter, claimed: &PrimaryHistory, is_promotion: bool) -> ClaimVerdict {
+        if let Some(refusal) = self.claim_refusal(&claimant.name) {
+            return ClaimVerdict::Refused(refusal);
+        }
+
+        // The history of another primary does not support the claim.
+        let missing = PrimaryHistory::default();
+        let claimed = if claimed.ends_with(claimant.cluster) { claimed } else { &missing };
+
+        if self.has_succeeded(claimant, claimed) {
+            return ClaimVerdict::Outdated;
+        }
+
+        // A primary without a history that another history names has returned to a state from before the first epoch.
+        let own = self.recovery.history();
+        let is_named = own.is_empty() && self.cluster.identity().is_some_and(|identity| claimed.names(identity.id));
+        if is_promotion || is_named || claimed.outranks(own) {
+            ClaimVerdict::Accepted
+        } else {
+            ClaimVerdict::Conflicting
+        }
+    }
+
+    /// Returns whether this primary is later than the state from which `claimant` makes its claim.
+    fn has_succeeded(&self, claimant: &Datacenter, claimed: &PrimaryHistory) -> bool {
+        let own = self.recovery.history();
+        if !claimed.is_empty() {
+            return own.outranks(claimed);
+        }
+
+        // A datacenter that has had this history can lack it only after a rollback.
+        let level = self.cluster.level_of(&Reader::Datacenter(claimant.name.clone(), claimant.cluster));
+        let was_reattached = own.reattachments_of(claimant.cluster).next().is_some();
+        own.names(claimant.cluster) || (was_reattached && level >= PRIMARY_HISTORY)
+    }
+
     /// Returns why the claim of this or another datacenter to be the primary is refused, or `None` if it is accepted.
     pub fn claim_refusal(&self, datacenter: &Name) -> Option<ClaimRefusal> {
         if self.federation.forbidden_promotions().contains(datacenter) {

@@ -177,6 +177,7 @@ impl State {
             | StateRecord::FormerPosition(_)
             | StateRecord::FormerTakeover(_)
             | StateRecord::Switchover(_)
+            | StateRecord::Recovery(_)
             | StateRecord::HandbackHold => self.recovery.load_record(record),
 
             StateRecord::CatalogNode(_) | StateRecord::Instance(_) | StateRecord::Query(_) => {

@@ -110,6 +110,7 @@ pub(in crate::state) enum Section {
     AgentTokenPods,
     LoginAgents,
     CredentialHolders,
+    Recovery,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -2,7 +2,7 @@
 //! The simulator checks every handback and every recovery against this table.
 
 use super::StateRecord;
-use crate::roots::root::Ca;
+use crate::{recovery::command::RecoveryRecord, roots::root::Ca};
 
 /// How one kind of record survives the loss of its datacenter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +63,8 @@ impl StateRecord {
             Self::SourceOrder(..) | Self::AuthMethod(_) | Self::BindingRule(_) | Self::Query(_) => {
                 (false, true, true, Never)
             }
-            // Only the primary decides which secondaries can be promoted.
-            Self::ForbiddenPromotion(_) => (true, true, false, Never),
+            // A handback can only forbid more promotions, and only extend the history.
+            Self::ForbiddenPromotion(_) | Self::Recovery(RecoveryRecord::History(_)) => (true, true, false, Merged),
             // These are replicated from feature level 5.
             Self::RotationPeriod(_) | Self::LeafLifetimes(_) => (true, true, false, Never),
             Self::MeshTrust(_) => (true, true, false, Derived),
@@ -96,6 +96,7 @@ impl StateRecord {
             | Self::Party(_)
             | Self::KeyRemoval(..)
             | Self::Switchover(_)
+            | Self::Recovery(_)
             | Self::HandbackHold => (false, true, false, Derived),
             // CRLs travel in both directions through their own exchange (`crl::sync`), not in a table or a handback.
             Self::Crl(_) => (false, true, false, Derived),

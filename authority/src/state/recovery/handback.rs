@@ -72,7 +72,10 @@ impl RecoveryState {
             Some(_) => federation.replication_progress(Table::Ca).last_contact < takeover.at,
             None => !self.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
         };
-        if self.has_handback_hold && !self.takeover.as_ref().is_some_and(is_waiting) {
+        if self.has_handback_hold
+            && !self.takeover.as_ref().is_some_and(is_waiting)
+            && !self.is_waiting_after_rollback(cluster, federation)
+        {
             self.end_handback_hold(change);
         }
     }
@@ -91,6 +94,10 @@ impl RecoveryState {
 
     pub(in crate::state) fn complete_handback(&mut self, change: &mut ApplyContext, datacenter: &Name) {
         self.awaited_handbacks.remove(datacenter);
+        if let Some(rollback) = &mut self.rollback {
+            Arc::make_mut(rollback).secondaries.remove(datacenter);
+        }
+
         change.touch(WatchKey::Datacenters);
     }
 
@@ -109,11 +116,12 @@ impl RecoveryState {
     }
 
     /// Forgets the position in the former primary's log, once the new primary's tokens arrive.
-    pub(in crate::state) const fn complete_reattachment(&mut self) {
+    pub(in crate::state) fn complete_reattachment(&mut self) {
         self.former_position = None;
+        self.former_copy = None;
     }
 
-    pub(in crate::state) const fn has_handback_hold(&self) -> bool {
+    pub const fn has_handback_hold(&self) -> bool {
         self.has_handback_hold
     }
 }

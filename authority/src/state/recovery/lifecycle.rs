@@ -27,6 +27,19 @@ impl RecoveryState {
             former_takeovers: _,
             // An interrupted reattachment continues.
             former_position: _,
+            former_copy: _,
+            lossy_resync: _,
+            // A stale primary must not outrank its successor, so a recovery appends no epoch.
+            history: _,
+            primary_succession_key: _,
+            promotion_certificate: _,
+            // The caller replaces this.
+            rollback: _,
+            // These facts still hold.
+            declined_switchover: _,
+            spent_tokens: _,
+            lost_changes: _,
+            unlisted_lost_changes: _,
         } = self;
 
         // A recovered target may lack writes that it had replicated, so it must not be promoted.
@@ -50,6 +63,19 @@ impl RecoveryState {
             switchover,
             awaited_handbacks,
             former_position,
+            former_copy,
+            lossy_resync,
+            promotion_certificate,
+            // The caller appends an epoch.
+            history: _,
+            // The certificate of this promotion is verified with it.
+            primary_succession_key: _,
+            // These facts still hold.
+            rollback: _,
+            declined_switchover: _,
+            spent_tokens: _,
+            lost_changes: _,
+            unlisted_lost_changes: _,
             // The new takeover replaces the current one, and remembers its lost servers.
             takeover: _,
             former_takeovers: _,
@@ -61,6 +87,9 @@ impl RecoveryState {
 
         *switchover = None;
         *former_position = None;
+        *former_copy = None;
+        *lossy_resync = None;
+        *promotion_certificate = None;
         *awaited_handbacks = federation.datacenter_names().cloned().collect();
     }
 
@@ -78,6 +107,19 @@ impl RecoveryState {
         let Self {
             switchover,
             former_position,
+            former_copy,
+            primary_succession_key,
+            promotion_certificate,
+            rollback,
+            // The caller decides whether the new primary continues it.
+            history: _,
+            // The tables are resynchronized from the new primary instead.
+            lossy_resync: _,
+            // These facts still hold.
+            declined_switchover: _,
+            spent_tokens: _,
+            lost_changes: _,
+            unlisted_lost_changes: _,
             // The calls below update these.
             takeover: _,
             former_takeovers: _,
@@ -91,6 +133,14 @@ impl RecoveryState {
 
         *switchover = None;
         *former_position = Some(position);
+        *former_copy = reattachment.copy.clone().map(Arc::new);
+        *primary_succession_key = None;
+        *promotion_certificate = None;
+
+        // This datacenter's log no longer has a copy elsewhere that it could await.
+        if let Some(rollback) = rollback {
+            Arc::make_mut(rollback).position = None;
+        }
 
         if reattachment.was_primary {
             self.retire_takeover(cluster);
@@ -118,6 +168,10 @@ impl RecoveryState {
         let Self {
             switchover,
             awaited_handbacks,
+            rollback,
+            // A removal does not change the past.
+            history: _,
+            declined_switchover: _,
             // A lost primary is fenced even after its removal.
             takeover: _,
             former_takeovers: _,
@@ -126,9 +180,19 @@ impl RecoveryState {
             // These do not refer to a secondary.
             staged_restore: _,
             former_position: _,
+            former_copy: _,
+            lossy_resync: _,
+            lost_changes: _,
+            unlisted_lost_changes: _,
+            primary_succession_key: _,
+            promotion_certificate: _,
+            spent_tokens: _,
         } = self;
 
         awaited_handbacks.remove(&removed.name);
+        if let Some(rollback) = rollback {
+            Arc::make_mut(rollback).secondaries.remove(&removed.name);
+        }
         switchover.take_if(|switchover| switchover.id.to == removed.name);
     }
 
@@ -143,6 +207,16 @@ impl RecoveryState {
             awaited_handbacks: _,
             has_handback_hold: _,
             former_position: _,
+            declined_switchover: _,
+            history: _,
+            primary_succession_key: _,
+            promotion_certificate: _,
+            spent_tokens: _,
+            rollback: _,
+            former_copy: _,
+            lossy_resync: _,
+            lost_changes: _,
+            unlisted_lost_changes: _,
         } = self;
     }
 }

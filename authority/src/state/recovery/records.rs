@@ -1,12 +1,17 @@
 //! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
+use std::mem::replace;
+
 use super::RecoveryState;
-use crate::state::{
-    InvalidSnapshot, StateRecord,
-    differences::{Differences, Subject},
-    records::{
-        ensure_unique, push,
-        sections::{Section, Sections},
+use crate::{
+    recovery::command::RecoveryRecord,
+    state::{
+        InvalidSnapshot, StateRecord,
+        differences::{Differences, Subject},
+        records::{
+            ensure_unique, push,
+            sections::{Section, Sections, unless_default},
+        },
     },
 };
 
@@ -20,6 +25,16 @@ impl RecoveryState {
             has_handback_hold,
             former_position,
             switchover,
+            declined_switchover,
+            history,
+            primary_succession_key,
+            promotion_certificate,
+            spent_tokens,
+            rollback,
+            former_copy,
+            lossy_resync,
+            lost_changes,
+            unlisted_lost_changes,
         } = self;
 
         sections.add(Section::StagedRestore, staged_restore.values().cloned().map(StateRecord::StagedChunk));
@@ -29,6 +44,21 @@ impl RecoveryState {
         sections.add(Section::FormerTakeovers, former_takeovers.iter().cloned().map(StateRecord::FormerTakeover));
         sections.add(Section::HandbackHold, has_handback_hold.then_some(StateRecord::HandbackHold));
         sections.add(Section::Switchover, switchover.clone().map(StateRecord::Switchover));
+
+        let values = [
+            unless_default(history).map(RecoveryRecord::History),
+            primary_succession_key.clone().map(RecoveryRecord::PrimarySuccessionKey),
+            promotion_certificate.clone().map(RecoveryRecord::PromotionCertificate),
+            rollback.clone().map(RecoveryRecord::Rollback),
+            former_copy.clone().map(RecoveryRecord::FormerCopy),
+            lossy_resync.clone().map(RecoveryRecord::LossyResync),
+            unless_default(unlisted_lost_changes).map(RecoveryRecord::UnlistedLostChanges),
+            declined_switchover.clone().map(RecoveryRecord::DeclinedSwitchover),
+        ];
+        let lost = lost_changes.iter().cloned().map(RecoveryRecord::LostChange);
+        let spent = spent_tokens.iter().copied().map(RecoveryRecord::SpentToken);
+        sections
+            .add(Section::Recovery, values.into_iter().flatten().chain(lost).chain(spent).map(StateRecord::Recovery));
     }
 
     pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
@@ -45,10 +75,41 @@ impl RecoveryState {
             }
             StateRecord::FormerTakeover(takeover) => push(&mut self.former_takeovers, takeover),
             StateRecord::HandbackHold => {
-                ensure_unique("the handback hold", std::mem::replace(&mut self.has_handback_hold, true).then_some(()))
+                ensure_unique("the handback hold", replace(&mut self.has_handback_hold, true).then_some(()))
             }
             StateRecord::Switchover(switchover) => ensure_unique("the switchover", self.switchover.replace(switchover)),
+            StateRecord::Recovery(record) => self.load_recovery_record(record),
             _ => unreachable!("`State::put_record` passes each record to its owner"),
+        }
+    }
+
+    fn load_recovery_record(&mut self, record: RecoveryRecord) -> Result<(), InvalidSnapshot> {
+        match record {
+            RecoveryRecord::History(history) => {
+                ensure_unique("the history of primaries", unless_default(&replace(&mut self.history, history)))
+            }
+            RecoveryRecord::PrimarySuccessionKey(key) => {
+                ensure_unique("the primary's succession key", self.primary_succession_key.replace(key))
+            }
+            RecoveryRecord::PromotionCertificate(certificate) => {
+                ensure_unique("the promotion certificate", self.promotion_certificate.replace(certificate))
+            }
+            RecoveryRecord::Rollback(rollback) => ensure_unique("the rollback", self.rollback.replace(rollback)),
+            RecoveryRecord::FormerCopy(copy) => {
+                ensure_unique("the position of the former copy", self.former_copy.replace(copy))
+            }
+            RecoveryRecord::LossyResync(resync) => {
+                ensure_unique("the resynchronization", self.lossy_resync.replace(resync))
+            }
+            RecoveryRecord::LostChange(lost) => ensure_unique("a lost change", self.lost_changes.insert(lost)),
+            RecoveryRecord::UnlistedLostChanges(count) => ensure_unique(
+                "the count of lost changes",
+                unless_default(&replace(&mut self.unlisted_lost_changes, count)),
+            ),
+            RecoveryRecord::DeclinedSwitchover(id) => {
+                ensure_unique("the declined switchover", self.declined_switchover.replace(id))
+            }
+            RecoveryRecord::SpentToken(secret) => push(&mut self.spent_tokens, secret),
         }
     }
 
@@ -57,5 +118,11 @@ impl RecoveryState {
 
         differences.value(Subject::Switchover, both.map(|part| part.switchover.clone()), StateRecord::Switchover);
         differences.value(Subject::Takeover, both.map(|part| part.takeover.clone()), StateRecord::Takeover);
+
+        // Only a new rollback is a change. Each handback also updates the record.
+        if self.rollback.as_ref().map(|rollback| rollback.at) != after.rollback.as_ref().map(|rollback| rollback.at) {
+            let rollbacks = both.map(|part| part.rollback.clone().map(RecoveryRecord::Rollback));
+            differences.value(Subject::Rollback, rollbacks, StateRecord::Recovery);
+        }
     }
 }

@@ -25,6 +25,21 @@ impl RecoveryState {
         self.switchover_in(SwitchoverPhase::Frozen).or_else(|| self.switchover_in(SwitchoverPhase::Fenced))
     }
 
+    /// Returns the last switchover to this datacenter that it has declined.
+    pub const fn declined_switchover(&self) -> Option<&SwitchoverId> {
+        self.declined_switchover.as_ref()
+    }
+
+    pub(in crate::state) fn decline_switchover(&mut self, change: &mut ApplyContext, id: &SwitchoverId) {
+        self.declined_switchover = Some(id.clone());
+        self.forget_switchover(change, id);
+    }
+
+    pub(in crate::state) fn forget_switchover(&mut self, change: &mut ApplyContext, id: &SwitchoverId) {
+        self.switchover.take_if(|switchover| switchover.id == *id);
+        change.touch(WatchKey::Cluster);
+    }
+
     pub(in crate::state) fn enter_switchover_phase(
         &mut self,
         change: &mut ApplyContext,

@@ -48,7 +48,7 @@ impl RootsState {
         }
     }
 
-    fn has_banned_key(&self, root: &NewRoot) -> bool {
+    pub(in crate::state) fn has_banned_key(&self, root: &NewRoot) -> bool {
         self.is_root_key_banned(&root_key_id(root))
     }
 

@@ -445,7 +445,7 @@ impl AgentsService {
         })?;
 
         let agent = authenticate_agent(&request, &self.context)?;
-        if let Some(reason) = self.context.replica.state().state.handback_hold() {
+        if let Some(reason) = self.context.hold_reason(&self.context.replica.state().state) {
             return Err(Status::unavailable(reason));
         }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM};
+use carrack_agent::issue_error::{ERROR_CODE, FENCED, HALT_UNKNOWN, IssueError, NO_ROOM};
 use carrack_authority::{
     access::acl::{Token, token::secret_digest},
     cluster::agent::Agent,
@@ -173,6 +173,7 @@ pub(super) fn issue_error_status(error: IssueError) -> Status {
         }
         IssueError::RateLimited { .. } | IssueError::QuotaExceeded(_) => Status::resource_exhausted(text),
         IssueError::Halted => Status::failed_precondition(text),
+        IssueError::Fenced(_) => with_error_code(Status::failed_precondition(text), FENCED),
         // Unlike a halt, this resolves without an operator, so use a status that clients retry.
         IssueError::HaltUnknown(_) => with_error_code(Status::unavailable(text), HALT_UNKNOWN),
         IssueError::NoDiskSpace(_) => with_error_code(Status::unavailable(text), NO_ROOM),

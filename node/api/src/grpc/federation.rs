@@ -1,7 +1,7 @@
 //! The `FederationService` gRPC service. A new datacenter with a federation token first fetches the primary's identity,
 //! and is admitted after it has bootstrapped.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     Command, Rejection, State,
@@ -26,6 +26,7 @@ use carrack_server::{
 };
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
+use uuid::Uuid;
 
 use crate::{audited_rpc, rpcs::rpcs};
 
@@ -107,13 +108,9 @@ impl FederationService {
             Some(LostServers::Primary(_, cluster)) => uuid_to_wire(*cluster),
             _ => Default::default(),
         };
-        let superseded = state.recovery().takeovers().filter_map(|takeover| match takeover.lost {
-            LostServers::Primary(_, cluster) => Some(uuid_to_wire(cluster)),
-            LostServers::Own(_) => None,
-        });
 
         Ok(Response::new(WelcomeResponse {
-            superseded_cluster_ids: superseded.collect(),
+            superseded_cluster_ids: former_primaries(&state).into_iter().map(uuid_to_wire).collect(),
             former_primary_cluster_id,
             primary: own.name.to_string(),
             cluster_id: uuid_to_wire(own.cluster),
@@ -162,6 +159,25 @@ impl FederationService {
         log::info!(datacenter = %name, "a datacenter has joined");
         Ok(Response::new(JoinFederationResponse {}))
     }
+}
+
+/// Returns the clusters that this primary knows to have been the primary before it.
+fn former_primaries(state: &State) -> BTreeSet<Uuid> {
+    let recovery = state.recovery();
+    let mut clusters = BTreeSet::from_iter(recovery.history().epochs.iter().map(|epoch| epoch.cluster));
+
+    for takeover in recovery.takeovers() {
+        if let LostServers::Primary(_, cluster) = takeover.lost {
+            clusters.insert(cluster);
+        }
+    }
+
+    // Below feature level 6, only this record remains of a switchover.
+    let switched_from = recovery.switchover().and_then(|switchover| state.federation().datacenter(&switchover.id.from));
+    clusters.extend(switched_from.map(|former| former.cluster));
+
+    clusters.retain(|cluster| state.cluster().identity().is_none_or(|own| own.id != *cluster));
+    clusters
 }
 
 fn check_supplies_crls(state: &State, feature_level: u32) -> Result<(), Status> {

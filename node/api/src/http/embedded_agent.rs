@@ -125,6 +125,7 @@ pub(crate) fn map_issue_error(error: IssueError) -> HttpError {
         IssueError::RateLimited { retry_after, .. } => HttpError::RateLimited { retry_after },
         IssueError::QuotaExceeded(_) => HttpError::QuotaExceeded(text),
         IssueError::Halted => HttpError::Halted,
+        IssueError::Fenced(_) => HttpError::Fenced(text),
         IssueError::HaltUnknown(_) => HttpError::HaltUnknown(text),
         IssueError::NoDiskSpace(_) => HttpError::NoDiskSpace(text),
         IssueError::Unavailable(_) | IssueError::IssuerRefused(_) => HttpError::Unavailable(text),

@@ -132,6 +132,9 @@ pub enum HttpError {
     /// Certificate issuance is halted.
     #[error("{HALTED}; an operator can resume it with `carrack ca unhalt`")]
     Halted,
+    /// The datacenter is a former primary that is fenced. The text begins like that of a halt.
+    #[error("{0}")]
+    Fenced(String),
     /// The primary datacenter has been unreachable for too long, so it is unknown whether it has halted issuance.
     #[error("{0}")]
     HaltUnknown(String),
@@ -228,7 +231,7 @@ impl HttpError {
             Self::Unavailable(_) | Self::NoServerReachable(_) | Self::PlatformUnavailable(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
-            Self::Halted => (StatusCode::SERVICE_UNAVAILABLE, "halted"),
+            Self::Halted | Self::Fenced(_) => (StatusCode::SERVICE_UNAVAILABLE, "halted"),
             Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, issue_error::HALT_UNKNOWN),
             Self::NoDiskSpace(_) => (StatusCode::SERVICE_UNAVAILABLE, issue_error::NO_ROOM),
             Self::AuditUnavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "audit_unavailable"),
@@ -251,7 +254,7 @@ impl HttpError {
             Self::NoLeader => ErrorReason::NoLeader,
             Self::NoServerReachable(_) => ErrorReason::NoServerReachable,
             Self::PlatformUnavailable(_) => ErrorReason::PlatformUnavailable,
-            Self::Halted => ErrorReason::Halted,
+            Self::Halted | Self::Fenced(_) => ErrorReason::Halted,
             Self::Rejected(Rejection::AclBootstrapped { .. }) => ErrorReason::BootstrapDone,
             Self::Rejected(Rejection::Conflict { .. }) => ErrorReason::RevisionMismatch,
             _ => return None,

@@ -456,6 +456,8 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
             .without_primary(),
         route(&DISMISS_LOST_SERVERS, OperatorWrite, takeover::dismiss).audited("takeover.dismiss"),
+        route(&LIST_LOST_CHANGES, OperatorRead, takeover::list_lost_changes),
+        route(&DISMISS_LOST_CHANGES, OperatorWrite, takeover::dismiss_lost_changes).audited("lost-changes.dismiss"),
         route(&SET_PROMOTION_POLICY, OperatorWrite, federation::set_promotion_policy).audited("promotion-policy.write"),
         route(&REMOVE_DATACENTER, OperatorWrite, federation::remove).audited("datacenter.remove"),
         route(&CREATE_AGENT_TOKEN, OperatorWrite, agents::create_token).audited("agent-token.create"),

@@ -3,20 +3,27 @@
 use std::sync::Arc;
 
 use axum::Router;
-use carrack_authority::State;
+use carrack_authority::{
+    State,
+    id::Revision,
+    levels::PRIMARY_HISTORY,
+    recovery::{command::RecoveryCommand, switchover::SwitchoverId},
+};
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
 use carrack_proto::{
     convert::wan::{name_from_wire, switchover::report_to_wire, table_from_wire},
+    stored::Kind,
     wan::{
-        AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, ProbeDatacenterRequest,
-        ProbeDatacenterResponse, ReportRoleRequest, ReportRoleResponse, ReportSwitchoverRequest,
-        ReportSwitchoverResponse, calls_server,
+        AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, DeclineSwitchoverRequest,
+        DeclineSwitchoverResponse, ProbeDatacenterRequest, ProbeDatacenterResponse, ReportRoleRequest,
+        ReportRoleResponse, ReportSwitchoverRequest, ReportSwitchoverResponse, calls_server,
     },
 };
 use carrack_server::federation::{
     forwarding::{request_from_wire, response_to_wire},
+    roles::seal_envelope,
     switchover::connection_error,
-    wan::WAN_MESSAGE_BYTES_MAX,
+    wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX},
 };
 use tokio::{
     sync::watch,
@@ -25,7 +32,7 @@ use tokio::{
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{
-    PeerInterceptor, REQUEST_BYTES_MAX, WanParts, callers::wan_rpcs, malformed, peer, quotas::DatacenterQuotas,
+    PeerInterceptor, REQUEST_BYTES_MAX, WanParts, callers::wan_rpcs, malformed, peer, quotas::DatacenterQuotas, record,
     reports::READ_TIMEOUT, shutdown_status, wait_for_shutdown,
 };
 use crate::http::{
@@ -42,6 +49,7 @@ use crate::http::{
 pub struct ForwardedRequestService {
     api_state: Arc<ApiState>,
     router: Router,
+    log: Arc<ReplicaLog>,
     shares: Arc<DatacenterQuotas>,
     stopped: watch::Receiver<bool>,
 }
@@ -49,7 +57,7 @@ pub struct ForwardedRequestService {
 impl ForwardedRequestService {
     fn new(api_state: Arc<ApiState>, parts: &WanParts) -> Self {
         let router = http::router(&api_state, Listener::Wan);
-        Self { api_state, router, shares: parts.shares.clone(), stopped: parts.stopped.clone() }
+        Self { api_state, router, log: parts.log.clone(), shares: parts.shares.clone(), stopped: parts.stopped.clone() }
     }
 }
 
@@ -69,6 +77,7 @@ impl calls_server::Calls for ForwardedRequestService {
         await_replication(AwaitReplicationRequest) -> AwaitReplicationResponse;
         report_switchover(ReportSwitchoverRequest) -> ReportSwitchoverResponse;
         probe_datacenter(ProbeDatacenterRequest) -> ProbeDatacenterResponse;
+        decline_switchover(DeclineSwitchoverRequest) -> DeclineSwitchoverResponse;
 
         @open_to_revoked:
         // `handle_forwarded` refuses the request with an HTTP response, which reaches the client.
@@ -95,11 +104,46 @@ impl ForwardedRequestService {
         Ok(Response::new(AwaitReplicationResponse {}))
     }
 
-    async fn report_role(&self, _: Request<ReportRoleRequest>) -> Result<Response<ReportRoleResponse>, Status> {
-        self.api_state.context.check_not_excluded()?;
-        let state = &self.api_state.context.replica.state().state;
-        let is_primary = state.cluster().primary().is_none() && state.cluster().superseded_by().is_none();
-        Ok(Response::new(ReportRoleResponse { is_primary }))
+    async fn report_role(&self, request: Request<ReportRoleRequest>) -> Result<Response<ReportRoleResponse>, Status> {
+        let context = &self.api_state.context;
+        context.check_not_excluded()?;
+
+        // A server without a leader still responds, because even a stale role prevents a second promotion.
+        let local = self.state();
+        let mut response = ReportRoleResponse { is_primary: local.cluster().acts_as_primary(), ..Default::default() };
+        if !local.cluster().supports(PRIMARY_HISTORY) {
+            return Ok(Response::new(response));
+        }
+
+        let quota = self.shares.for_caller(&local, &peer(&request)?);
+        let _permit = quota.try_acquire_forwarded_request()?;
+        match context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await {
+            Ok(applied) => {
+                response.is_primary = applied.state.cluster().acts_as_primary();
+                response.report = seal_envelope(Kind::Role, applied.state.role_report().as_ref())?;
+            }
+            Err(error) => {
+                log::debug!(%error, "cannot confirm this datacenter's role");
+                response.is_unconfirmed = true;
+            }
+        }
+        Ok(Response::new(response))
+    }
+
+    async fn decline_switchover(
+        &self,
+        request: Request<DeclineSwitchoverRequest>,
+    ) -> Result<Response<DeclineSwitchoverResponse>, Status> {
+        let caller = peer(&request)?.datacenter;
+        self.shares.for_datacenter(&caller).admit_announcement()?;
+        if self.state().cluster().primary() != Some(&caller) {
+            return Err(Status::failed_precondition("this datacenter is no longer the caller's secondary"));
+        }
+
+        let to = self.api_state.context.identity.datacenter.clone();
+        let id = SwitchoverId { from: caller, to, revision: Revision(request.get_ref().revision) };
+        record(&self.log, RecoveryCommand::DeclineSwitchover(id).into()).await?;
+        Ok(Response::new(DeclineSwitchoverResponse {}))
     }
 
     async fn report_switchover(

@@ -5,7 +5,11 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    recovery::takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
+    levels::PRIMARY_HISTORY,
+    recovery::{
+        promotion::{ClaimRefusal, ClaimVerdict},
+        takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
+    },
 };
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
 use carrack_federation::Log;
@@ -17,7 +21,14 @@ use carrack_proto::{
         Kind, {self},
     },
 };
-use carrack_server::{context::ServerContext, federation::wan::ReplicaLog, status::reports::datacenter_report};
+use carrack_server::{
+    context::ServerContext,
+    federation::{
+        roles::{open_envelope, seal_envelope},
+        wan::ReplicaLog,
+    },
+    status::reports::{datacenter_report, refused_claims::OUTDATED_CLAIM},
+};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{
@@ -82,7 +93,9 @@ impl Reports {
         let is_primary = applied.state.cluster().require_primary("a datacenter's report");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
 
-        let awaits_handback = applied.state.recovery().awaits_handback(&peer.datacenter);
+        // A fenced primary would pass nothing on.
+        let awaits_handback =
+            applied.state.recovery().awaits_handback(&peer.datacenter) && applied.state.cluster().acts_as_primary();
         if is_revoked(&applied.state, &peer) {
             return Ok(Response::new(DatacenterReport { awaits_handback, ..DatacenterReport::default() }));
         }
@@ -93,7 +106,11 @@ impl Reports {
             request.into_inner(),
             context.replica.cluster_time(),
         );
-        Ok(Response::new(DatacenterReport { awaits_handback, ..datacenter_report(context, &applied.state) }))
+
+        let state = &applied.state;
+        let inheritance = (awaits_handback && state.cluster().supports(PRIMARY_HISTORY)).then(|| state.inheritance());
+        let inheritance = seal_envelope(Kind::Inheritance, inheritance.as_ref())?;
+        Ok(Response::new(DatacenterReport { awaits_handback, inheritance, ..datacenter_report(context, state) }))
     }
 
     async fn hand_back(&self, request: Request<HandbackRequest>) -> Result<Response<HandbackResponse>, Status> {
@@ -128,9 +145,23 @@ impl Reports {
         let is_primary = state.cluster().require_primary("a datacenter");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
 
-        if let Some(refusal) = state.claim_refusal(&peer.datacenter) {
+        let SupersedeRequest { history, needs_later_history } = request.into_inner();
+        let history = open_envelope(Kind::PrimaryHistory, &history);
+        let history = history.map_err(|error| Status::invalid_argument(error.to_string()))?.unwrap_or_default();
+        let claimant = state.federation().datacenter(&peer.datacenter);
+        let claimant = claimant.ok_or_else(|| Status::failed_precondition("the datacenter is not a member"))?;
+
+        let refuse = |refusal: Option<ClaimRefusal>| {
             self.context.status.reports.refused_claims.record_received(&state, &peer.datacenter, refusal);
-            return Err(Status::permission_denied(format!("the datacenter's claim is refused, because {refusal}")));
+            let reason = refusal.map_or_else(|| OUTDATED_CLAIM.into(), |refusal| refusal.to_string());
+            Err(Status::permission_denied(format!("the datacenter's claim is refused, because {reason}")))
+        };
+        match state.judge_claim(claimant, &history, !needs_later_history) {
+            ClaimVerdict::Accepted => {}
+            ClaimVerdict::Refused(refusal) => return refuse(Some(refusal)),
+            ClaimVerdict::Outdated => return refuse(None),
+            // The leader reports the conflict when it queries the claimant.
+            ClaimVerdict::Conflicting => return Err(Status::failed_precondition("the histories diverge")),
         }
 
         record(&self.log, Command::Supersede { datacenter: peer.datacenter.clone(), cluster: peer.cluster }).await?;

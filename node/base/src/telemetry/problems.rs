@@ -246,8 +246,11 @@ problems! {
         "The wait ends when they have connected, or after 30 seconds. See [all servers are \
          lost](../runbooks/all-servers-lost.md).";
     RevocationLost = "revocation_lost", Critical, Datacenter, "1m":
-        "An agent knows that a root or an issuer was revoked, but the datacenter has returned to an older state.",
-        "Connect a surviving datacenter, or [replace that root](../runbooks/lost-changes.md#a-revocation-was-lost).";
+        "An agent or a secondary knows of a revocation or a token deletion that its servers or its primary have lost.",
+        "[Repeat the withdrawals that the status names](../runbooks/lost-changes.md#a-revocation-was-lost).";
+    ChangesLost = "changes_lost", Warning, Datacenter, "0s":
+        "A datacenter had changes that its primary lacked after a recovery, and has overwritten them.",
+        "[Repeat those that you still need](../runbooks/lost-changes.md), and run `carrack ca dismiss --lost-changes`.";
     NoManagementToken = "no_management_token", Critical, Datacenter, "0s":
         "Every management token in the backup was deleted later, so none is left after the recovery.",
         "[Reset the ACL bootstrap](../runbooks/lost-credentials.md#create-a-management-token).";
@@ -255,11 +258,11 @@ problems! {
         "The server's formation addresses omit members, so the listed servers could form a second CA.",
         "[List every server](formation.md#adding-servers) in `server_address`, and restart the server.";
     SecondPrimary = "second_primary", Critical, Datacenter, "0s":
-        "Two datacenters were promoted, so neither receives the other's revocations and token deletions.",
-        "[Keep one primary, and reattach the other](../runbooks/two-primaries.md).";
+        "Two datacenters act as the primary, so neither receives the other's revocations and token deletions.",
+        "[Keep one primary, and reattach the other](../runbooks/reattach.md#two-primaries).";
     PromotionRefused = "promotion_refused", Critical, Datacenter, "0s":
         "The primary has refused a secondary's claim to be the primary, and keeps issuing.",
-        "[Revoke that secondary, or reattach one datacenter to the other](../runbooks/two-primaries.md).";
+        "[Revoke that secondary, or reattach one datacenter to the other](../runbooks/reattach.md#two-primaries).";
     SwitchoverUnfinished = "switchover_unfinished", Critical, Datacenter, "2m":
         "A switchover has frozen the writes to global data, or its new primary has not confirmed that the root signs.",
         "[Repeat or abandon the switchover](../runbooks/switchover.md#if-the-command-is-interrupted).";

@@ -196,6 +196,9 @@ pub struct CaStatus {
     pub primary: String,
     /// Whether issuance is halted.
     pub halted: bool,
+    /// The datacenter that has replaced this one as the primary, if that is why issuance is halted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub superseded_by: Option<String>,
     /// An explanation, if this secondary has stopped issuing because its last contact with the primary is older than
     /// `ca.halt_staleness_max`.
     pub halt_unknown: Option<String>,

@@ -111,6 +111,10 @@ endpoints! {
     STEP_SWITCHOVER_TARGET: PUT "/v1/carrack/switchover/target" (TargetStepRequest) -> SwitchoverStepResponse;
     /// Confirms that the servers that were lost in a recovery or a promotion cannot return.
     DISMISS_LOST_SERVERS: DELETE "/v1/carrack/lost-servers" () -> bool;
+    /// Lists the changes that this datacenter has lost in a recovery of its primary.
+    LIST_LOST_CHANGES: GET "/v1/carrack/lost-changes" () -> LostChanges;
+    /// Stops reporting this datacenter's lost changes, and returns them.
+    DISMISS_LOST_CHANGES: DELETE "/v1/carrack/lost-changes" () -> LostChanges;
 }
 
 endpoints! {

@@ -143,7 +143,7 @@ impl From<IssueError> for Problem {
             IssueError::ForeignDnsName(_) => ProblemType::RejectedIdentifier.with(error),
             IssueError::RateLimited { retry_after, .. } => Self::rate_limited(error, retry_after),
             IssueError::QuotaExceeded(_) => Self::rate_limited(error, RETRY_LATER),
-            IssueError::Halted | IssueError::HaltUnknown(_) | IssueError::NoDiskSpace(_) => {
+            IssueError::Halted | IssueError::Fenced(_) | IssueError::HaltUnknown(_) | IssueError::NoDiskSpace(_) => {
                 Self { retry_after: Some(RETRY_LATER), ..Self::unavailable(error) }
             }
             IssueError::Unavailable(_) | IssueError::IssuerRefused(_) | IssueError::OutcomeUnknown => {

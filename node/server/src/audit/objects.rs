@@ -7,7 +7,7 @@ use carrack_authority::{
     State,
     access::acme::AcmeRecord,
     id::{Digest, KeyId},
-    recovery::takeover::LostServers,
+    recovery::{command::RecoveryRecord, takeover::LostServers},
     revocation::{crl::CrlStateRecord, tombstone::Withdrawn},
     roots::{
         mesh::LinkerdAnchors,
@@ -348,6 +348,9 @@ fn datacenter(record: &StateRecord, _: &State) -> Option<Object> {
         }
         StateRecord::ForbiddenPromotion(name) => (format!("promotion-policy/{name}"), json!({ "NoPromotion": true })),
         StateRecord::PrimaryHalted(is_halted) => ("primary".into(), json!({ "Halted": is_halted })),
+        StateRecord::Recovery(RecoveryRecord::Rollback(rollback)) => {
+            ("rollback".into(), json!({ "At": rollback.at.to_string() }))
+        }
         StateRecord::Takeover(takeover) => {
             let kind = if matches!(takeover.lost, LostServers::Own(_)) { "recovery" } else { "promotion" };
             ("takeover".into(), json!({ "Type": kind, "LostServersDismissed": takeover.is_dismissed }))

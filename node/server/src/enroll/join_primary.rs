@@ -5,11 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_agent::enroll::first_contact::{FirstContact, FirstContactError};
 use carrack_authority::{
-    WatchKey,
+    State, WatchKey,
     federation::{Datacenter, DatacenterInfo},
     id::{FeatureLevel, Revision},
     key::Der,
+    levels::PRIMARY_HISTORY,
     plan::renew::RECHECK_INTERVAL,
+    recovery::command::RecoveryCommand,
     roots::root::Ca,
     spiffe::{Name, TrustDomain},
 };
@@ -21,12 +23,12 @@ use carrack_proto::{
     convert::wan::{der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, WelcomeRequest, WelcomeResponse, federation_client::FederationClient},
 };
-use carrack_raft::AppliedState;
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
 
 use super::federation_token::FederationTokenText;
-use crate::reconciler::{Step, StepError, Task, TaskScope};
+use crate::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// Timeout of a request to one server of the primary.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -201,6 +203,17 @@ pub struct JoinPrimaryTask {
     pub keys: Arc<ServerKeys>,
     pub network: Arc<dyn Network>,
     pub clock: TlsClock,
+    pub replica: Replica,
+}
+
+impl JoinPrimaryTask {
+    /// Deletes the stored token. A copy may stay in the configuration, so the datacenter records that it is spent.
+    async fn forget(&self, state: &State, token: &FederationTokenText) -> Result<(), StepError> {
+        if state.cluster().supports(PRIMARY_HISTORY) {
+            propose(&self.replica, RecoveryCommand::SpendToken(token.digest()).into()).await?;
+        }
+        Ok(self.keys.delete_federation_token()?)
+    }
 }
 
 impl Task for JoinPrimaryTask {
@@ -220,17 +233,18 @@ impl Task for JoinPrimaryTask {
         async move {
             let Some(text) = self.keys.federation_token()? else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
             let Some(own) = observed.state.own_datacenter() else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
+
+            let token = text.parse::<FederationTokenText>()?;
             if !observed.state.is_joining_primary() {
                 // Either the response to the join was lost, or the datacenter has joined with another token.
-                self.keys.delete_federation_token()?;
+                self.forget(&observed.state, &token).await?;
                 return Ok(Step::Acted);
             }
 
-            let token = text.parse::<FederationTokenText>()?;
             let contact = PrimaryContact { token, network: self.network.clone(), clock: self.clock.clone() };
             contact.join(&own.into(), observed.state.cluster().feature_level(), false).await?;
 
-            self.keys.delete_federation_token()?;
+            self.forget(&observed.state, &contact.token).await?;
             log::info!(primary = %contact.token.primary, "this datacenter has joined the primary");
             Ok(Step::Acted)
         }

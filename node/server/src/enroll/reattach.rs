@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    WatchKey, federation::DatacenterInfo, id::FeatureLevel, plan::renew::RECHECK_INTERVAL, time::Timestamp,
+    WatchKey, federation::DatacenterInfo, id::FeatureLevel, levels::PRIMARY_HISTORY, plan::renew::RECHECK_INTERVAL,
+    time::Timestamp,
 };
 use carrack_base::log;
 use carrack_federation::{
@@ -71,11 +72,14 @@ impl Task for ReattachTask {
         &[]
     }
 
-    fn step(&self, _observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let phase = *self.phase.lock();
             if phase == Phase::Finished {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
+            }
+            if phase == Phase::Spent && !observed.state.cluster().supports(PRIMARY_HISTORY) {
+                return Ok(Step::Idle(RETRY_INTERVAL));
             }
 
             let state = match self.log.confirmed_state(RETRY_INTERVAL).await {
@@ -87,7 +91,9 @@ impl Task for ReattachTask {
                 }
             };
 
-            let reattachment = Reattachment { log: &*self.log, port: &self.contact, started_at: self.started_at };
+            let secret = self.contact.token.digest();
+            let reattachment =
+                Reattachment { log: &*self.log, port: &self.contact, secret, started_at: self.started_at };
             let next = reattachment.advance(phase, &state).await?;
             *self.phase.lock() = next;
             Ok(if next == phase { Step::Idle(RETRY_INTERVAL) } else { Step::Acted })

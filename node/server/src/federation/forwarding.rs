@@ -16,8 +16,7 @@ use carrack_federation::{WanError, takeover::promotion::RolePort};
 use carrack_proto::{
     convert::wan::{MalformedMessage, table_to_wire},
     wan::{
-        AwaitReplicationRequest, CallRequest, CallResponse, Header, ReportRoleRequest, call_request::Caller,
-        calls_client::CallsClient,
+        AwaitReplicationRequest, CallRequest, CallResponse, Header, call_request::Caller, calls_client::CallsClient,
     },
 };
 use carrack_raft::Replica;
@@ -124,21 +123,6 @@ pub struct WanForwarder {
     pub channels: Arc<WanChannels>,
 }
 
-impl RolePort for WanForwarder {
-    fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool> {
-        async move { self.channels.probe(datacenter).await.iter().any(Result::is_ok) }.boxed()
-    }
-
-    fn is_primary<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<bool>> {
-        async move {
-            let server = self.channels.connect_any(datacenter).await.ok()?;
-            let role = CallsClient::new(server.channel.clone()).report_role(ReportRoleRequest {}).await;
-            role.map(|role| role.into_inner().is_primary).map_err(|status| self.handle_failure(&server, &status)).ok()
-        }
-        .boxed()
-    }
-}
-
 impl DatacenterForwarder for WanForwarder {
     fn await_replication<'a>(
         &'a self,
@@ -235,7 +219,7 @@ impl WanForwarder {
 
     /// Converts a failed call into a [`WanError`]. A timeout does not cause a failover, because the server may only be
     /// slow. Keep-alive probes detect a server that is down.
-    fn handle_failure(&self, server: &WanServerChannel, status: &Status) -> WanError {
+    pub(super) fn handle_failure(&self, server: &WanServerChannel, status: &Status) -> WanError {
         match status.code() {
             Code::DeadlineExceeded => {
                 WanError::Unreachable { datacenter: server.datacenter.clone(), reason: status.message().into() }

@@ -1,13 +1,14 @@
 //! Carries a secondary's handback to the primary, and ends the hold of a recovered datacenter that receives none.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    Command, State, WatchKey, federation::Datacenter, id::FeatureLevel, plan::renew::RECHECK_INTERVAL,
-    recovery::takeover::HandbackPart,
+    Command, State, WatchKey,
+    federation::Datacenter,
+    id::FeatureLevel,
+    levels::PRIMARY_HISTORY,
+    plan::renew::RECHECK_INTERVAL,
+    recovery::{command::RecoveryCommand, takeover::HandbackPart},
 };
 use carrack_base::{
     grpc_client::{call_with_timeout, failure_reason},
@@ -20,10 +21,11 @@ use carrack_proto::{
 };
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::{Code, transport::Channel};
 
-use super::wan::WanChannels;
+use super::{roles::open_envelope, wan::WanChannels};
 use crate::{
     context::ServerContext,
     reconciler::{Step, StepError, Task, TaskScope, propose},
@@ -37,8 +39,19 @@ pub(crate) async fn hand_back(
     channels: &WanChannels,
     state: &State,
     primary: &Datacenter,
+    inheritance: &[u8],
 ) -> Result<(), StepError> {
-    let result = handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), state).await;
+    let mut state = state.clone();
+    if state.cluster().supports(PRIMARY_HISTORY)
+        && let Some(inheritance) = open_envelope(Kind::Inheritance, inheritance)?
+    {
+        // This comes first, because the primary replicates as soon as the handback is complete.
+        let command = RecoveryCommand::PrepareResync { primary: primary.cluster, inheritance };
+        propose(&context.replica, command.into()).await?;
+        state = context.replica.read_linearizable(Instant::now() + RESPONSE_TIMEOUT).await?.state.clone();
+    }
+
+    let result = handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), &state).await;
 
     // Replication would deliver the revocation, but starts only after a handback from another leader.
     if let Err(HandbackError::SenderRevoked(reason)) = &result {
@@ -76,8 +89,8 @@ impl HandbackPort for HandbackClient {
 /// The leader task that lets a recovered datacenter serve clients if another datacenter does not connect in time.
 pub struct HandbackHoldTask {
     pub replica: Replica,
-    /// The time at which this server first was the leader.
-    pub leading_since: OnceLock<Instant>,
+    /// The time at which this server, as the leader, first saw the current hold.
+    pub held_since: Mutex<Option<Instant>>,
 }
 
 impl Task for HandbackHoldTask {
@@ -90,13 +103,17 @@ impl Task for HandbackHoldTask {
     }
 
     fn watches(&self) -> &'static [WatchKey] {
-        &[]
+        &[WatchKey::Cluster]
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            match remaining_hold(&observed.state, self.leading_since.get_or_init(Instant::now).elapsed()) {
-                None => Ok(Step::Idle(RECHECK_INTERVAL)),
+            let waited = self.held_since.lock().get_or_insert_with(Instant::now).elapsed();
+            match remaining_hold(&observed.state, waited) {
+                None => {
+                    *self.held_since.lock() = None;
+                    Ok(Step::Idle(RECHECK_INTERVAL))
+                }
                 Some(Duration::ZERO) => {
                     propose(&self.replica, Command::EndHandbackHold).await?;
                     log::warn!(

@@ -486,8 +486,9 @@ impl PrimaryPort for PrimaryWanClient {
 
                 let (mut change, to, is_all, primary_revision) =
                     follow_response_from_wire(response).map_err(|error| unreadable(&error))?;
-                if let Change::DatacentersAndServers(datacenters) | Change::DatacentersAndLimits(datacenters, _) =
-                    &mut change
+                if let Change::DatacentersAndServers(datacenters)
+                | Change::DatacentersAndLimits(datacenters, _)
+                | Change::DatacentersAndSuccession(datacenters, ..) = &mut change
                     && let Some(primary) = datacenters.iter_mut().find(|entry| entry.datacenter.is_primary)
                 {
                     keep_external_addresses(&mut primary.datacenter.wan_addresses, &connection.address, &recorded);

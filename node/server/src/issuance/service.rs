@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use crate::cluster::rollback::PendingRollback;
 use arc_swap::ArcSwapOption;
 use carrack_agent::issue_error::{HALT_UNKNOWN, ISSUE_TIMEOUT, IssueError, NO_ROOM};
 use carrack_authority::{
@@ -31,6 +32,7 @@ use carrack_authority::{
     roots::root::Root,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     text::error_text::variant_words,
+    text::stable_text::HALTED,
     time::Timestamp,
     x509::{
         dns_constraints::DnsConstraints, facts::CertificateFacts, leaf_name::LeafName, served_chain::ParentCertificates,
@@ -178,6 +180,7 @@ pub struct IssuanceService {
     token_staleness_max: Option<Duration>,
     halt_staleness_max: Option<Duration>,
     renewal_limit: RenewalLimit,
+    rollback: Arc<PendingRollback>,
 }
 
 impl IssuanceService {
@@ -206,12 +209,19 @@ impl IssuanceService {
             token_staleness_max,
             halt_staleness_max,
             renewal_limit: RenewalLimit::default(),
+            rollback: Arc::default(),
         }
     }
 
     #[must_use]
     pub fn with_renewal_limit(self, per_hour: u64) -> Self {
         Self { renewal_limit: RenewalLimit { per_hour }, ..self }
+    }
+
+    /// Makes the service refuse requests while `rollback` is pending.
+    #[must_use]
+    pub fn with_rollback(self, rollback: Arc<PendingRollback>) -> Self {
+        Self { rollback, ..self }
     }
 
     /// Returns the key id of the active issuer.
@@ -325,13 +335,19 @@ impl IssuanceService {
     /// Fails if this server does not participate in the cluster, if a recovery may have lost revocations, if issuing is
     /// halted, or if the primary may have halted issuing and is unreachable.
     fn check_issuing_enabled(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
-        if let Some(reason) = self.replica.exclusion_reason().or_else(|| state.handback_hold()) {
+        if let Some(reason) = self.replica.exclusion_reason().or_else(|| self.rollback.hold_reason(state)) {
             return Err(IssueError::Unavailable(reason));
         }
 
         if state.cluster().is_halted() {
             self.metrics.count_rejection(Rejection::Halted.code());
-            return Err(IssueError::Halted);
+            return Err(match state.cluster().superseded_by() {
+                Some(successor) => IssueError::Fenced(format!(
+                    "{HALTED} in this datacenter, because the primary role has moved to `{successor}`; `carrack \
+                     status` shows how to continue"
+                )),
+                None => IssueError::Halted,
+            });
         }
         if let Some(reason) = halt_unknown_reason(state, now, self.halt_staleness_max) {
             self.metrics.count_rejection(HALT_UNKNOWN);

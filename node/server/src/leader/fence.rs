@@ -1,5 +1,4 @@
-//! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses until an operator
-//! dismisses them. It also checks that no secondary was promoted at the same time.
+//! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses.
 
 use std::{collections::BTreeSet, io, sync::Arc};
 
@@ -7,10 +6,7 @@ use carrack_authority::{
     WatchKey,
     id::NodeId,
     plan::renew::RECHECK_INTERVAL,
-    recovery::{
-        promotion::ClaimRefusal,
-        takeover::{GenerationCertificate, LostServers},
-    },
+    recovery::takeover::{GenerationCertificate, LostServers},
     x509::ServerId,
 };
 use carrack_base::{
@@ -19,15 +15,10 @@ use carrack_base::{
 };
 use carrack_federation::{
     ports::PortError,
-    takeover::{
-        fencing::{DIAL_INTERVAL, FencePort, fence_all, fence_lost_servers, is_superseded},
-        promotion::promoted_secondaries,
-    },
+    takeover::fencing::{FencePort, fence_all, fence_lost_servers, is_superseded},
 };
 use carrack_ports::error_chain::format_chain;
-use carrack_proto::server::{
-    FenceRequest, SupersedeRequest, cluster_client::ClusterClient, reports_client::ReportsClient,
-};
+use carrack_proto::server::{FenceRequest, cluster_client::ClusterClient};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt, ready};
 use parking_lot::Mutex;
@@ -35,8 +26,8 @@ use tonic::{Code, Status, transport::Channel};
 
 use crate::{
     context::ServerContext,
+    federation::roles::send_claim,
     reconciler::{Step, StepError, Task, TaskScope},
-    status::StatusContext,
 };
 
 /// The leader task that fences lost servers.
@@ -74,42 +65,6 @@ impl Task for FenceTask {
                 }
             }
             Ok(Step::Idle(round.next.unwrap_or(RECHECK_INTERVAL)))
-        }
-        .boxed()
-    }
-}
-
-/// The leader task that looks for a second primary among the secondaries that have not connected since a takeover.
-pub struct SecondPrimaryTask(pub Arc<ServerContext>);
-
-impl Task for SecondPrimaryTask {
-    fn name(&self) -> &'static str {
-        "look for a second primary"
-    }
-
-    fn scope(&self) -> TaskScope {
-        TaskScope::OnLeader
-    }
-
-    fn watches(&self) -> &'static [WatchKey] {
-        &[WatchKey::Cluster]
-    }
-
-    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
-        async move {
-            if observed.state.recovery().awaited_handbacks().next().is_none() {
-                self.0.status.reports.other_primaries.lock().clear();
-                return Ok(Step::Idle(RECHECK_INTERVAL));
-            }
-
-            let state = &observed.state;
-            let mut promoted = promoted_secondaries(&*self.0.federation.forwarder, state).await;
-            for name in promoted.extract_if(.., |name| state.federation().forbidden_promotions().contains(name)) {
-                self.0.status.reports.refused_claims.record_received(state, &name, ClaimRefusal::Forbidden);
-            }
-
-            *self.0.status.reports.other_primaries.lock() = promoted;
-            Ok(Step::Idle(DIAL_INTERVAL))
         }
         .boxed()
     }
@@ -167,21 +122,25 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
             let signature = certificate.iter().flat_map(|certificate| certificate.signature.clone()).collect();
             ClusterClient::new(channel).fence(FenceRequest { first_node_id: first_node.0, signature }).await.map(drop)
         }
-        LostServers::Primary(..) => claim_promotion(&context.status, lost, channel).await,
+        LostServers::Primary(..) => claim_promotion(context, lost, channel).await,
     };
     result.map_err(NoticeError::Request)
 }
 
 /// Reports this datacenter's promotion to the old primary, and records a refusal for `carrack status`.
-async fn claim_promotion(status: &StatusContext, former_primary: &LostServers, channel: Channel) -> Result<(), Status> {
-    let claims = &status.reports.refused_claims;
+async fn claim_promotion(
+    context: &ServerContext,
+    former_primary: &LostServers,
+    channel: Channel,
+) -> Result<(), Status> {
+    let claims = &context.status.reports.refused_claims;
 
-    let result = ReportsClient::new(channel).supersede(SupersedeRequest {}).await;
+    let result = send_claim(context, channel, true).await;
     if result.as_ref().is_err_and(|refusal| refusal.code() == Code::PermissionDenied) {
         claims.record_sent(former_primary);
     }
 
-    result.map(|_| claims.clear_sent(former_primary))
+    result.map(|()| claims.clear_sent(former_primary))
 }
 
 /// Excludes this server if `request` proves that its datacenter was recovered on other servers. The server passes the

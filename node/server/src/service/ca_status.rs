@@ -98,6 +98,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
         datacenter: cluster.datacenter.to_string(),
         primary: state.cluster().primary().unwrap_or(&cluster.datacenter).to_string(),
         halted: state.cluster().is_halted(),
+        superseded_by: state.cluster().superseded_by().map(Name::to_string),
         halt_unknown: None,
         activation: state.roots().mesh().activation(),
         rotation: state.roots().rotation().map(|rotation| current_rotation_entry(state, rotation, now, presence)),

@@ -1,5 +1,6 @@
 //! Forbids and allows the promotion of secondaries, and warns about the consequences of a promotion.
 
+pub mod certificate;
 pub mod losses;
 
 use carrack_authority::{

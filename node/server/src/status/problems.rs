@@ -88,6 +88,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(takeover::problems(state));
     problems.extend(Code::SwitchoverUnfinished.each(switchover::problems::in_federation(context, state)));
     problems.extend(server_problems.list(Section::Recovery));
+    problems.extend(super::lost_changes::problems(context, state));
     problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.status.reports.unlisted_members())));
 
     problems.extend(server_problems.list(Section::Server));

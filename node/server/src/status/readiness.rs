@@ -56,7 +56,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
     if state.cluster().identity().is_some() && state.cluster().member(context.identity.node).is_none() {
         reasons.push(Code::NotInitialized.with("this server is not a member of the datacenter"));
     }
-    reasons.extend(Code::RecoveryHold.each(state.handback_hold()));
+    reasons.extend(Code::RecoveryHold.each(context.hold_reason(state)));
 
     let now = context.replica.cluster_time();
     let staleness_max = context.settings.halt_staleness_max;
@@ -102,10 +102,12 @@ pub fn superseded_problem(state: &State, promoted: &Name) -> String {
         return problem;
     }
 
+    let own = state.cluster().identity().map_or("", |own| own.datacenter.as_str());
     format!(
-        "this datacenter is fenced and accepts no changes or certificate requests, because `{promoted}` was \
-             promoted to primary. Reattach it to `{promoted}` or stop its servers (docs/runbooks/reattach.md). If no \
-             operator promoted `{promoted}`, treat it as compromised and run `carrack federation remove {promoted}` \
-             here"
+        "this datacenter is fenced and accepts no changes or certificate requests, because `{promoted}` was promoted to \
+         primary. If no operator promoted `{promoted}` or switched over to it, treat it as compromised, and run `carrack \
+         federation remove {promoted}` here. Otherwise run `carrack federation token --datacenter {own}` in the \
+         primary, and restart one server here with `--join-primary TOKEN` (docs/runbooks/reattach.md). Do not wipe \
+         these servers first: they may have revocations that only a reattachment passes on"
     )
 }

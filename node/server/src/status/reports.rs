@@ -28,6 +28,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::config::key_encryption::OFF;
+use carrack_federation::takeover::rivals::Rival;
 use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, ServerSettings};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -38,7 +39,7 @@ use self::{
     settings::{Scope, SettingValues},
     workers::WorkerProblems,
 };
-use super::{alerts, meshes, supplied_certificates, waits};
+use super::{alerts, lost_changes, meshes, supplied_certificates, takeover, waits};
 use crate::{
     catalog, cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason,
     leader::rotate::ROTATE, service::switchover,
@@ -66,8 +67,8 @@ pub struct Reports {
     pub pod_signers: WorkerProblems,
     pub refused_claims: RefusedClaims,
     pub(crate) postdated_leaves: super::postdated_leaves::PostdatedLeaves,
-    /// The secondaries that acted as a primary when this server, as the leader of a primary, last queried them.
-    pub(crate) other_primaries: Mutex<Vec<Name>>,
+    /// The evidence of other primaries from when this server, as the leader of a primary, last queried the members.
+    pub(crate) rivals: Mutex<Vec<(Arc<Datacenter>, Rival)>>,
     /// The members that this server's formation addresses omitted when it last resolved them.
     pub(crate) unlisted_members: Mutex<Vec<Name>>,
     pub(super) stored_certificates: supplied_certificates::StoredCertificates,
@@ -170,9 +171,10 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
             .as_ref()
             .and_then(|audit| audit.retention_problem(context.replica.cluster_time())),
         pod_signer_problem: reports.pod_signers.first(),
-        second_primary_problem: second_primary_problem(context),
+        second_primary_problem: takeover::second_primary_problem(context),
         refused_promotion_problem: reports.refused_claims.problem(&context.replica.state().state),
-        lost_revocation_problem: alerts::lost_revocation(&context.agent_feed, &context.replica.state().state),
+        lost_revocation_problem: alerts::lost_revocation(&context.agent_feed, &context.replica.state().state)
+            .or_else(|| lost_changes::lost_withdrawals_problem(context, &context.replica.state().state)),
         supplied_certificate_problem: supplied_certificates::problems(
             &supplied_certificates::local(context),
             context.replica.cluster_time(),
@@ -241,25 +243,6 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
     problem
 }
 
-fn second_primary_problem(context: &ServerContext) -> Option<String> {
-    let state = &context.replica.state().state;
-    let name = context
-        .status
-        .reports
-        .other_primaries
-        .lock()
-        .iter()
-        .find(|name| state.recovery().awaits_handback(name))
-        .cloned()?;
-    context.replica.status().leadership.is_ready_leader().then(|| {
-        format!(
-            "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \
-             revocations and token deletions. Keep one primary, and reattach the other to it \
-             (docs/runbooks/two-primaries.md)"
-        )
-    })
-}
-
 /// Returns this datacenter's report for another datacenter.
 pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterReport {
     let revision = |table| {
@@ -287,6 +270,7 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
     } else {
         report.post_quantum = Some(post_quantum::readiness(&context.login, state, post_quantum::REPORTED_RECORDS_MAX));
         waits::add_to_report(context, state, &mut report);
+        lost_changes::add_to_report(context, state, &mut report);
     }
     report
 }
@@ -320,8 +304,15 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
     for problems in [&mut report.parties_accepting_revoked, &mut report.parties_rejecting_valid] {
         *problems = problems.iter().take(waits::REPORTED_PROBLEMS_MAX).map(|problem| shorten(problem)).collect();
     }
-    report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
-    report.unfinished_switchover = report.unfinished_switchover.as_deref().map(shorten);
+    for problem in [
+        &mut report.stalled_rotation,
+        &mut report.unfinished_switchover,
+        &mut report.lost_changes,
+        &mut report.lost_withdrawals,
+    ] {
+        *problem = problem.as_deref().map(shorten);
+    }
+    report.inheritance.clear();
     for problems in [&mut report.cut_off_meshes, &mut report.meshes_with_revoked_root] {
         *problems = problems.iter().take(meshes::PROBLEMS_MAX).map(|problem| shorten(problem)).collect();
     }

@@ -11,6 +11,9 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
+use carrack_federation::takeover::rivals::Rival;
+
+use crate::context::ServerContext;
 
 /// Returns the problems that remain after a recovery or a promotion.
 pub(super) fn problems(state: &State) -> Vec<Problem> {
@@ -24,13 +27,22 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
             "The datacenter reattaches by itself once the switchover is complete, if it can reach both the old and \
              the new primary"
                 .to_owned()
+        } else if was_promoted && state.recovery().promotion_certificate().is_some() {
+            format!(
+                "The datacenter reattaches by itself within seconds if it can reach this one, and has feature level 6. \
+                 Otherwise run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` \
+                 with `--join-primary TOKEN`"
+            )
         } else if was_promoted {
             format!(
                 "Run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` with \
                  `--join-primary TOKEN`"
             )
         } else {
-            format!("If this datacenter has new addresses, restart the servers of `{name}` with `--server-address`")
+            format!(
+                "If this datacenter has new addresses, restart the servers of `{name}` with `--server-address`. If \
+                 `{name}` runs and still does not connect, reattach it (docs/runbooks/reattach.md)"
+            )
         };
         format!(
             "datacenter `{name}` has not connected since this datacenter took over, so revocations and token deletions \
@@ -56,6 +68,36 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
     let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
     let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
     problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
+}
+
+/// Returns the problem that this server, as the leader, has found by querying the members' roles.
+pub(super) fn second_primary_problem(context: &ServerContext) -> Option<String> {
+    let state = &context.replica.state().state;
+    if !state.cluster().acts_as_primary() || !context.replica.status().leadership.is_ready_leader() {
+        return None;
+    }
+
+    let rivals = context.status.reports.rivals.lock();
+    let evidence = rivals.iter().find_map(|(member, rival)| {
+        // A reattachment or a removal has ended the conflict.
+        let name = &member.name;
+        state.federation().datacenter(name).filter(|current| current.created == member.created)?;
+
+        match rival {
+            Rival::Refused(_) => None,
+            Rival::Successor | Rival::Conflicting => Some(format!("datacenter `{name}` acts as the primary too")),
+            Rival::Outdated => Some(format!("the former primary `{name}` acts as the primary again")),
+            Rival::Follows(other) => Some(format!("datacenter `{name}` has another primary, `{other}`")),
+            Rival::Estranged => {
+                Some(format!("datacenter `{name}` no longer knows this one, and so has another primary"))
+            }
+        }
+    })?;
+
+    Some(format!(
+        "a query found that {evidence}, so neither primary receives the other's revocations and token deletions. Keep \
+         one primary, and reattach the other to it (docs/runbooks/reattach.md)"
+    ))
 }
 
 fn can_reattach_without_token(state: &State) -> bool {

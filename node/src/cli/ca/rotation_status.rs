@@ -244,7 +244,12 @@ pub(crate) async fn status(
 
 fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
     let mut lines = Vec::new();
-    if status.halted {
+    if let Some(successor) = &status.superseded_by {
+        let successor = visible(successor);
+        lines.push(format!(
+            "Issuing is halted, because the primary role has moved to {successor}. See `carrack status`."
+        ));
+    } else if status.halted {
         lines.push("Issuing is halted. Run `carrack ca unhalt` to resume it.".to_owned());
     }
     lines.extend(status.halt_unknown.iter().map(|reason| format!("Issuing has stopped: {}", visible(reason))));

@@ -320,6 +320,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::JwtKey(..)
         | StateRecord::TokenSecretKey(..)
         | StateRecord::CredentialHolders(..)
+        | StateRecord::Recovery(..)
         | StateRecord::PartnerPolling(..) => 128 << 10,
         StateRecord::FederatedBundle(..) => 256 << 10,
         StateRecord::Crl(..) => COMMAND_BYTES_MAX,

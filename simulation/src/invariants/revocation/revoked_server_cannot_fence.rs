@@ -37,7 +37,7 @@ impl StolenConnection {
 
     /// Claims a promotion, after the operator has revoked the server `host`.
     pub(crate) async fn claim_promotion(self, shared: &RunContext, host: &str) {
-        match timeout(RESPONSE_TIMEOUT, ReportsClient::new(self.0).supersede(SupersedeRequest {})).await {
+        match timeout(RESPONSE_TIMEOUT, ReportsClient::new(self.0).supersede(SupersedeRequest::default())).await {
             Ok(Ok(_)) => {
                 shared.violate(NAME, format!("the primary accepts a promotion from the revoked server {host}"))
             }

@@ -43,7 +43,7 @@ const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
     let (mut view, _) = request.watched(WatchKey::Crls).await?;
     view.state().cluster().require(CRLS)?;
-    check_not_on_hold(view.state())?;
+    check_not_on_hold(&request.api_state.context, view.state())?;
 
     let deadline = Instant::now() + COMPLETION_WAIT;
     while let Some(gap) = gap(view.state()) {
@@ -66,7 +66,7 @@ pub(crate) async fn changes(request: RequestContext) -> Reply<CrlChanges> {
         let state = view.state();
         let trusted = view.state().revocation().trusted_signers(view.state().cluster(), view.state().roots());
         state.cluster().require(CRLS)?;
-        check_not_on_hold(state)?;
+        check_not_on_hold(&request.api_state.context, state)?;
 
         // A later index comes from log entries that a restore has lost.
         let known = Some(Revision(request.parameters.index)).filter(|known| *known <= state.revisions().crl_revision());

@@ -128,7 +128,7 @@ pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
 /// `GET /.well-known/jwks.json`
 pub(crate) async fn keys(request: RequestContext) -> Reply<Value> {
     let view = request.local_view()?;
-    super::roots::check_not_on_hold(view.state())?;
+    super::roots::check_not_on_hold(&request.api_state.context, view.state())?;
 
     let keys = view.state().issuance().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
     let keys: Vec<Value> = keys.map(|key| jwk::for_oidc(&key.public_key)).collect();

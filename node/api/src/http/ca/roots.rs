@@ -7,6 +7,7 @@ use carrack_authority::{
     x509::{CertificateFacts, pem},
 };
 use carrack_client::ca::{RootEntry, RootsResponse};
+use carrack_server::context::ServerContext;
 use tokio::time::Instant;
 
 use crate::http::{
@@ -21,11 +22,11 @@ const ROOTS_WATCH_KEY: WatchKey = WatchKey::Roots(Ca::Mesh);
 /// `GET /v1/connect/ca/roots`
 pub(crate) async fn read(request: RequestContext) -> Reply<RootsResponse> {
     if !request.parameters.flag("pem")? {
-        return request.read(ROOTS_WATCH_KEY, |view| roots(view.state())).await;
+        return request.read(ROOTS_WATCH_KEY, |view| roots(&request.api_state.context, view.state())).await;
     }
 
     let (view, index) = request.watched(ROOTS_WATCH_KEY).await?;
-    let response = ResponseBuilder::new(PEM_CHAIN, Body::from(bundle_pem(view.state())?));
+    let response = ResponseBuilder::new(PEM_CHAIN, Body::from(bundle_pem(&request.api_state.context, view.state())?));
     Ok(response.with_index(index).with_freshness(view.freshness))
 }
 
@@ -36,7 +37,7 @@ pub(crate) async fn read_as_agent(request: RequestContext) -> Reply<RootsRespons
         let view = request.local_view()?;
         let state = view.state();
         let index = view.state().modified(&ROOTS_WATCH_KEY);
-        check_not_on_hold(state)?;
+        check_not_on_hold(&request.api_state.context, state)?;
 
         let (trust_domain, cluster) = cluster_names(state);
         let roots = state.roots().mesh().bundle();
@@ -101,8 +102,8 @@ impl AgentBundle<'_> {
 
 /// Returns the roots as PEM. An empty bundle is an error, because a client would accept the empty file and silently
 /// trust no peer.
-pub(crate) fn bundle_pem(state: &State) -> Result<String, HttpError> {
-    check_not_on_hold(state)?;
+pub(crate) fn bundle_pem(context: &ServerContext, state: &State) -> Result<String, HttpError> {
+    check_not_on_hold(context, state)?;
     let roots = state.roots().mesh().bundle();
     if roots.is_empty() {
         return Err(no_root());
@@ -111,16 +112,16 @@ pub(crate) fn bundle_pem(state: &State) -> Result<String, HttpError> {
 }
 
 /// Fails while a recovered datacenter waits for later revocations, so that verifiers keep the trust bundle they have.
-pub(crate) fn check_not_on_hold(state: &State) -> Result<(), HttpError> {
-    state.handback_hold().map_or(Ok(()), |reason| Err(HttpError::Unavailable(reason)))
+pub(crate) fn check_not_on_hold(context: &ServerContext, state: &State) -> Result<(), HttpError> {
+    context.hold_reason(state).map_or(Ok(()), |reason| Err(HttpError::Unavailable(reason)))
 }
 
 fn no_root() -> HttpError {
     HttpError::Unavailable("CA is uninitialized and unable to sign certificates yet: there is no root".into())
 }
 
-fn roots(state: &State) -> Result<RootsResponse, HttpError> {
-    check_not_on_hold(state)?;
+fn roots(context: &ServerContext, state: &State) -> Result<RootsResponse, HttpError> {
+    check_not_on_hold(context, state)?;
     let (trust_domain, cluster) = cluster_names(state);
     let bundle = state.roots().mesh().bundle();
     roots_response(trust_domain, &cluster, bundle.iter().map(|root| &**root))

@@ -11,6 +11,7 @@ use carrack_client::ca::{HaltRequest, SignRequest, SignedCertificate};
 use carrack_server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
+use carrack_server::{context::ServerContext, service::switchover};
 
 use super::roots::bundle_pem;
 use crate::http::{
@@ -44,16 +45,20 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
 
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
     let applied = request.api_state.context.replica.state();
-    Ok(request.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index))
+    Ok(request.json(&sign_response(&request.api_state.context, &issued, &applied.state)?)?.with_index(issued.index))
 }
 
-fn sign_response(issued: &RecordedLeaf, state: &State) -> Result<SignedCertificate, HttpError> {
+fn sign_response(
+    context: &ServerContext,
+    issued: &RecordedLeaf,
+    state: &State,
+) -> Result<SignedCertificate, HttpError> {
     let issuance = &issued.issuance;
     Ok(SignedCertificate {
         serial_number: issuance.serial.to_string(),
         cert_pem: certificate_pem(&issued.certificate),
         chain_pem: pem::encode_certificates(&issued.chain),
-        roots_pem: bundle_pem(state)?,
+        roots_pem: bundle_pem(context, state)?,
         spiffe_id: issuance.identity.to_string(),
         valid_after: issuance.not_before.to_string(),
         valid_before: issuance.not_after.to_string(),
@@ -76,6 +81,14 @@ pub(crate) async fn halt(request: RequestContext, body: HaltRequest) -> Reply<bo
         accessor = view.caller.accessor().map(log::display),
         "an operator requested to halt or resume certificate issuance"
     );
+
+    // An incident takes precedence over a switchover, whose freeze would reject the halt.
+    if halted && view.state().recovery().frozen_by().is_some() {
+        switchover::primary::abandon(&request, view.state()).await?;
+        log::warn!("the halt has ended an unfinished switchover");
+        request.committed_view().await?;
+    }
+
     request.propose(Command::SetHalt { halted }).await?;
     request.respond_true()
 }

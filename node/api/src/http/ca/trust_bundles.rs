@@ -27,7 +27,7 @@ pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 /// `GET /v1/carrack/bundle`: returns the trust bundle in the SPIFFE bundle format. Requires no token.
 pub(crate) async fn read_own(request: RequestContext) -> Reply<Value> {
     let view = request.local_view()?;
-    super::roots::check_not_on_hold(view.state())?;
+    super::roots::check_not_on_hold(&request.api_state.context, view.state())?;
     request.json(&own_document(view.state(), request.api_state.context.settings.refresh_hint))
 }
 

@@ -188,7 +188,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
     let view = request.local_view()?;
     query.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
     let state = view.state();
-    crate::http::ca::roots::check_not_on_hold(state)?;
+    crate::http::ca::roots::check_not_on_hold(&request.api_state.context, state)?;
 
     let revoked_issuers = state.revocation().revoked_issuers();
     let is_any_revoked = revoked_issuers.count() > 0 || state.shares_issuer_certificates();

@@ -1,11 +1,15 @@
-//! Promotes a secondary after a disaster or in a switchover, and dismisses the lost servers of a takeover.
+//! Promotes a secondary after a disaster or in a switchover, and dismisses the lost servers and changes of a takeover.
 
 use carrack_authority::{
-    Command, State, federation::Table, levels::PAUSED_PROMOTION, recovery::takeover::LostServers, spiffe::Name,
+    Command, State,
+    federation::Table,
+    levels::PAUSED_PROMOTION,
+    recovery::{command::RecoveryCommand, history::EpochCause, takeover::LostServers},
+    spiffe::Name,
 };
 use carrack_base::log;
 use carrack_client::{
-    backup::{PromotionRequest, PromotionResponse},
+    backup::{LostChanges, PromotionRequest, PromotionResponse},
     switchover::{SwitchoverStatus, SwitchoverStepResponse, TargetStepRequest},
     warning::Warnings,
 };
@@ -16,12 +20,13 @@ use carrack_server::{
     issuance::service::TOKEN_IS_STALE,
     service::{
         ca_config::lost_keys,
-        promotion::{losses, plan_warnings, warnings, with_limit_warnings},
+        promotion::{certificate, losses, plan_warnings, warnings, with_limit_warnings},
         rotation::parse_pause_before,
         switchover,
     },
-    status::federation::last_contact,
+    status::{federation::last_contact, lost_changes::secondaries_with_lost_changes},
 };
+use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use crate::http::{
@@ -48,16 +53,23 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     }
 
     if let Some(response) = promoted(&request, state) {
-        return request.json(&response);
+        let Some(signed) = body.certificate.filter(|_| !is_plan) else { return request.json(&response) };
+
+        certificate::store(&request, state, &signed).await?;
+        return respond_promoted(&request).await;
+    }
+    if body.certificate.is_some() {
+        return Err(HttpError::Conflict("this datacenter is not promoted, so there is nothing to certify".into()));
     }
 
     let options = ReviewOptions { is_plan, is_without_fencing: body.without_fencing };
     let review = promotion::review(&*context.federation.forwarder, state, options).await;
-    let Promotion { root, primary, is_primary_reachable: primary_reachable } = review.map_err(|error| match error {
-        PromotionError::Rejected(rejection) => rejection.into(),
-        PromotionError::UnknownPrimary => HttpError::NoLeader,
-        conflict => HttpError::Conflict(conflict.to_string()),
-    })?;
+    let Promotion { root, primary, is_primary_reachable: primary_reachable, mutual_history } =
+        review.map_err(|error| match error {
+            PromotionError::Rejected(rejection) => rejection.into(),
+            PromotionError::UnknownPrimary => HttpError::NoLeader,
+            conflict => HttpError::Conflict(conflict.to_string()),
+        })?;
 
     let root_key = root_key.map(|pem| lost_keys::seal_key(&request, state, &root, &pem)).transpose()?;
     let root_key = root_key.map(|sealed| (root.material.id, sealed));
@@ -87,17 +99,27 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
             reattach: others.map(|other| other.name.to_string()).collect(),
             paused,
             lost: losses::of_lost_primary(state),
+            epoch: None,
+            succession_key_sha256: succession_key_digest(state),
+            certified_until: None,
             warnings: with_limit_warnings(state, &context.identity.datacenter, &primary.name, warnings),
         };
         return request.json(&plan);
     }
 
-    let command = if paused { Command::PromotePaused } else { Command::Promote { root_key } };
+    let command = match mutual_history {
+        Some(history) => RecoveryCommand::PromoteMutual { root_key, history, pauses_before_activation: paused }.into(),
+        None if paused => Command::PromotePaused,
+        None => Command::Promote { root_key },
+    };
     request.propose(command).await?;
     let accessor = view.caller.accessor().map(log::display);
     log::warn!(accessor, former_primary = %primary.name, "an operator promoted this datacenter to primary");
+    respond_promoted(&request).await
+}
 
-    let response = promoted(&request, request.committed_view().await?.state());
+async fn respond_promoted(request: &RequestContext) -> Reply<PromotionResponse> {
+    let response = promoted(request, request.committed_view().await?.state());
     let response =
         response.ok_or_else(|| HttpError::Conflict("the datacenter was reattached after its promotion".into()))?;
     request.json(&response)
@@ -128,8 +150,7 @@ fn check_token_staleness(request: &RequestContext, view: &StateView) -> Result<(
 
 /// Describes the promotion of this datacenter, or returns `None` if it was not promoted.
 fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse> {
-    let latest = state.recovery().takeovers().next().filter(|_| state.cluster().primary().is_none())?;
-    let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
+    let (former_primary, cluster) = replaced_primary(state)?;
     let root = &state.roots().mesh().active()?.material;
     let own = &request.api_state.context.identity.datacenter;
 
@@ -147,8 +168,60 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
         reattach: state.recovery().awaited_handbacks().map(Name::to_string).collect(),
         paused: root.is_key_lost() && state.roots().rotation().is_some_and(|rotation| rotation.is_paused),
         lost: Vec::new(),
+        epoch: certificate::promotion_epoch(state),
+        succession_key_sha256: succession_key_digest(state),
+        certified_until: state.recovery().promotion_certificate().map(|signed| signed.expires_at.to_string()),
         warnings: with_limit_warnings(state, own, former_primary, warnings(state, former_primary)),
     })
+}
+
+/// Returns the name and the cluster ID of the primary that a promotion of this datacenter has replaced.
+fn replaced_primary(state: &State) -> Option<(&Name, Uuid)> {
+    if state.cluster().primary().is_some() {
+        return None;
+    }
+
+    // No server is lost in this kind of promotion, so it leaves no takeover.
+    if let Some((previous, epoch)) = state.recovery().history().last_handover()
+        && epoch.cause == EpochCause::MutualPromotion
+    {
+        return Some((&previous.primary, previous.cluster));
+    }
+
+    match &state.recovery().takeovers().next()?.lost {
+        LostServers::Primary(name, cluster) => Some((name, *cluster)),
+        LostServers::Own(_) => None,
+    }
+}
+
+fn succession_key_digest(state: &State) -> Option<String> {
+    state.recovery().primary_succession_key().map(|key| key.digest().to_string())
+}
+
+/// `GET /v1/carrack/lost-changes`
+pub(crate) async fn list_lost_changes(request: RequestContext) -> Reply<LostChanges> {
+    let view = request.view().await?;
+    request.json(&lost_changes(&request, view.state()))
+}
+
+/// `DELETE /v1/carrack/lost-changes`
+pub(crate) async fn dismiss_lost_changes(request: RequestContext) -> Reply<LostChanges> {
+    let lost = lost_changes(&request, request.committed_view().await?.state());
+    if lost.count > 0 {
+        request.propose(RecoveryCommand::DismissLostChanges.into()).await?;
+    }
+    request.json(&lost)
+}
+
+fn lost_changes(request: &RequestContext, state: &State) -> LostChanges {
+    let context = &request.api_state.context;
+
+    LostChanges {
+        datacenter: context.identity.datacenter.to_string(),
+        count: state.recovery().lost_change_count(),
+        changes: state.recovery().lost_changes().map(ToString::to_string).collect(),
+        other_datacenters: secondaries_with_lost_changes(context, state).iter().map(Name::to_string).collect(),
+    }
 }
 
 /// `DELETE /v1/carrack/lost-servers`

@@ -440,7 +440,12 @@ impl RequestContext {
     /// Authorizes a command against the object that it changes, proposes it, and waits for its outcome. Handlers write
     /// only through this method; a repository check enforces that.
     pub async fn propose(&self, command: Command) -> Result<ProposalResult, HttpError> {
-        let replica = &self.api_state.context.replica;
+        let context = &self.api_state.context;
+        let replica = &context.replica;
+        if super::hold::must_wait(context, &replica.state().state, &command) {
+            super::hold::wait_for_end(context).await?;
+        }
+
         let view = self.authorized_view(replica.state(), Consistency::Default)?;
         if authorize(&command, self.route.permission, &view.caller, view.state())? == Verdict::NothingToDelete {
             return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });

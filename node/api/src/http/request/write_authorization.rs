@@ -12,6 +12,7 @@ use carrack_authority::{
         acme::{AcmeCommand, AcmeExtension},
     },
     id::Revision,
+    recovery::{command::RecoveryCommand, switchover::SwitchoverCommand},
     revocation::crl::CrlCommand,
     spiffe::Name,
     time::Timestamp,
@@ -131,7 +132,17 @@ pub(crate) fn authorize(
         | Command::DeleteAuthMethod { .. }
         | Command::PutBindingRule { .. }
         | Command::DeleteBindingRule { .. } => require(RequiredPermission::AclWrite(&Name::default_namespace()))?,
+        // A halt ends a switchover, and needs no management token.
+        Command::Switchover(step) if **step == SwitchoverCommand::Abandon => {
+            require(RequiredPermission::OperatorWrite)?
+        }
+        Command::Recovery(command)
+            if matches!(**command, RecoveryCommand::CancelSwitchover(_) | RecoveryCommand::DismissLostChanges) =>
+        {
+            require(RequiredPermission::OperatorWrite)?;
+        }
         Command::StageRestore(_)
+        | Command::Recovery(_)
         | Command::CommitRestore { .. }
         | Command::SetRecoveryRecipients { .. }
         | Command::SetTokenSecretKey { .. }

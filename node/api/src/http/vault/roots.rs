@@ -15,13 +15,13 @@ use crate::http::{
 /// `GET /v1/<mount>/ca/pem` and `GET /v1/<mount>/ca_chain`
 pub(crate) async fn pem(request: RequestContext) -> Reply<Text> {
     let view = request.view().await?;
-    Ok(ResponseBuilder::new("application/pem-certificate-chain", bundle_pem(view.state())?))
+    Ok(ResponseBuilder::new("application/pem-certificate-chain", bundle_pem(&request.api_state.context, view.state())?))
 }
 
 /// `GET /v1/<mount>/cert/ca`
 pub(crate) async fn json(request: RequestContext) -> Reply<VaultResponse<VaultCertificate, ()>> {
     let view = request.view().await?;
-    let certificate = bundle_pem(view.state())?.trim_end().to_owned();
+    let certificate = bundle_pem(&request.api_state.context, view.state())?.trim_end().to_owned();
 
     respond(&request, VaultCertificate { certificate, revocation_time: 0 }, (), Vec::new())
 }

@@ -44,7 +44,7 @@ impl PodSigner {
         }
 
         let roots = applied.state.roots().mesh().bundle();
-        if roots.is_empty() || applied.state.handback_hold().is_some() {
+        if roots.is_empty() || self.context.hold_reason(&applied.state).is_some() {
             return Ok(());
         }
 

@@ -99,11 +99,19 @@ pub async fn commands(
     root: &Root,
     source: KeySource<'_>,
 ) -> Result<Vec<Command>, ServiceError> {
-    let restore = |key| Command::RestoreRootKey { root: root.material.id, key };
+    let (write, key) = prepare(session, state, root, source).await?;
+    Ok(write.into_iter().chain([Command::RestoreRootKey { root: root.material.id, key }]).collect())
+}
+
+/// Returns the location of the key of `root`, and the command that stores its provider if that is new.
+pub async fn prepare(
+    session: &dyn Session,
+    state: &State,
+    root: &Root,
+    source: KeySource<'_>,
+) -> Result<(Option<Command>, RootKeyLocation), ServiceError> {
     let settings = match source {
-        KeySource::PrivateKey(pem) => {
-            return Ok(vec![restore(RootKeyLocation::Sealed(seal_key(session, state, root, pem)?))]);
-        }
+        KeySource::PrivateKey(pem) => return Ok((None, RootKeyLocation::Sealed(seal_key(session, state, root, pem)?))),
         KeySource::Provider(settings) => settings,
     };
 
@@ -122,7 +130,7 @@ pub async fn commands(
 
     let put =
         record.new.map(|(expected, provider)| provider_command(session, state, expected, provider)).transpose()?;
-    Ok(put.into_iter().chain([restore(RootKeyLocation::Provider(record.id))]).collect())
+    Ok((put, RootKeyLocation::Provider(record.id)))
 }
 
 pub async fn commit(session: &dyn Session, commands: Vec<Command>) -> Result<(), ServiceError> {

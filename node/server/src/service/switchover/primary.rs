@@ -2,7 +2,11 @@
 
 use carrack_authority::{
     Rejection, State,
-    recovery::switchover::{SwitchoverCommand, SwitchoverPhase},
+    levels::PRIMARY_HISTORY,
+    recovery::{
+        command::RecoveryCommand,
+        switchover::{SwitchoverCommand, SwitchoverId, SwitchoverPhase},
+    },
     spiffe::Name,
 };
 use carrack_client::{
@@ -13,7 +17,7 @@ use futures::future::join_all;
 
 use super::{problems, read_report};
 use crate::{
-    federation::switchover::request_probe,
+    federation::switchover::{request_decline, request_probe},
     service::{ServiceError, Session, promotion::losses},
 };
 
@@ -34,11 +38,29 @@ pub async fn perform(
             SwitchoverCommand::Freeze { to }
         }
         PrimaryStep::Fence => fence_command(session, state, &target()?, request.backup_index).await?,
-        PrimaryStep::Abandon => SwitchoverCommand::Abandon,
+        PrimaryStep::Abandon => return abandon(session, state).await.map(|()| SwitchoverStepResponse::default()),
     };
 
     session.propose(command.into()).await?;
     Ok(SwitchoverStepResponse::default())
+}
+
+/// Ends this primary's switchover, so that it keeps its role. After the fencing, the target must decline first.
+pub async fn abandon(session: &dyn Session, state: &State) -> Result<(), ServiceError> {
+    let fenced = state.recovery().switchover_in(SwitchoverPhase::Fenced);
+    let fenced = fenced.filter(|_| state.cluster().supports(PRIMARY_HISTORY));
+    let Some((id, target)) = fenced.and_then(|id| Some((id, state.federation().datacenter(&id.to)?))) else {
+        return session.propose(SwitchoverCommand::Abandon.into()).await.map(drop);
+    };
+
+    if let Err(error) = request_decline(&session.server().federation, target, id).await {
+        let SwitchoverId { from, to, .. } = id;
+        return Err(ServiceError::Invalid(format!(
+            "`{from}` is already fenced, and `{to}` has not confirmed that it will not become the primary: {error}. \
+             Complete the switchover in `{to}`, or see docs/runbooks/switchover.md if `{to}` is lost"
+        )));
+    }
+    session.propose(RecoveryCommand::CancelSwitchover(id.clone()).into()).await.map(drop)
 }
 
 async fn plan(

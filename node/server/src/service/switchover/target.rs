@@ -1,11 +1,18 @@
 //! The steps of a switchover that the new primary performs.
 
 use carrack_authority::{
-    State,
+    Command, State,
     key::KeyKind,
-    levels::SWITCHOVER,
-    recovery::switchover::{SwitchoverCommand, SwitchoverPhase},
-    roots::root::{NewRoot, Root, RootPhase},
+    levels::{PRIMARY_HISTORY, SWITCHOVER},
+    recovery::{
+        command::RecoveryCommand,
+        switchover::{SwitchoverCommand, SwitchoverId, SwitchoverPhase},
+        takeover::RootKeyLocation,
+    },
+    roots::{
+        external_ca::ProviderWrite,
+        root::{NewRoot, Root, RootPhase},
+    },
     spiffe::Name,
     x509::{CertificateFacts, CsrLimits, RequestedName, VerifiedIssuerCsr, build_csr, chain::check_issuer},
 };
@@ -19,6 +26,7 @@ use carrack_ports::error_chain::format_chain;
 
 use super::read_report;
 use crate::{
+    context::ServerContext,
     reconciler::StepError,
     service::{
         ServiceError, Session,
@@ -100,14 +108,14 @@ async fn verify(
         KeySource::PrivateKey(pem) => {
             let sealed_key = Some(lost_keys::seal_key(session, state, root, pem)?);
             let with_key = Root { material: NewRoot { sealed_key, ..root.material.clone() }, ..Root::clone(root) };
-            check_signature(session, state, &*session.server().builtin_provider, &with_key).await?;
+            check_signature(session.server(), state, &*session.server().builtin_provider, &with_key).await?;
         }
         KeySource::Provider(settings) => {
             settings
                 .check()
                 .map_err(|reason| ServiceError::Invalid(format!("the CA provider is unusable: {reason}")))?;
             let provider = session.server().providers.with_settings(settings.kind(), settings);
-            check_signature(session, state, &*provider, root).await?;
+            check_signature(session.server(), state, &*provider, root).await?;
         }
     }
 
@@ -128,12 +136,53 @@ async fn promote(
     };
 
     let root = state.root_after_promotion()?;
+    if state.cluster().supports(PRIMARY_HISTORY) {
+        key_of(&root, keys)?;
+        return promote_with_keys(session, state, id, &root, keys).await;
+    }
+
     let root_key = match key_of(&root, keys)? {
         KeySource::PrivateKey(pem) => Some((root.material.id, lost_keys::seal_key(session, state, &root, pem)?)),
         KeySource::Provider(_) => None,
     };
 
     session.propose(SwitchoverCommand::Promote { id: id.clone(), root_key }.into()).await.map(drop)
+}
+
+/// Stores the keys together with the promotion, so that the leader can finish the switchover without the operator.
+async fn promote_with_keys(
+    session: &dyn Session,
+    state: &State,
+    id: &SwitchoverId,
+    active: &Root,
+    supplied: &[SuppliedKey],
+) -> Result<(), ServiceError> {
+    let mut providers: Vec<ProviderWrite> = Vec::new();
+    let mut keys = Vec::new();
+
+    for root in state.roots().mesh().bundle() {
+        let Some(supplied) = supplied.iter().find(|key| key.root == root.material.id) else { continue };
+
+        let (write, mut key) = match lost_keys::prepare(session, state, &root, supplied.source()).await {
+            // The provider of a retired root may have been shut down. The confirmation warns about it.
+            Err(ServiceError::Invalid(_)) if root.material.id != active.material.id => continue,
+            // The active root's provider has signed before the fencing, so a retry can succeed.
+            Err(ServiceError::Invalid(reason)) => return Err(ServiceError::Unavailable(reason)),
+            prepared => prepared?,
+        };
+
+        // The roots in one provider share its record.
+        if let Some(Command::WriteProvider(write)) = write {
+            let location = (&write.provider.kind, &write.provider.location);
+            match providers.iter().find(|earlier| (&earlier.provider.kind, &earlier.provider.location) == location) {
+                Some(earlier) => key = RootKeyLocation::Provider(earlier.provider.id.clone()),
+                None => providers.push(*write),
+            }
+        }
+        keys.push((root.material.id, key));
+    }
+
+    session.propose(RecoveryCommand::PromoteTarget { id: id.clone(), providers, keys }.into()).await.map(drop)
 }
 
 /// Stores the remaining keys in the promoted datacenter, and checks that its active root signs.
@@ -148,13 +197,19 @@ async fn confirm(session: &dyn Session, keys: &[SuppliedKey]) -> Result<Vec<Warn
     let warnings = store_keys(session, promoted.state(), keys).await?;
 
     let view = session.committed_view().await?;
-    let root = view.state().roots().mesh().active().ok_or_else(ServiceError::uninitialized)?;
-    let provider = session.server().providers.for_root(view.state(), root);
-    let provider = provider.map_err(|error| ServiceError::Conflict(format_chain(&error)))?;
-    check_signature(session, view.state(), &*provider, root).await?;
+    check_active_root(session.server(), view.state()).await?;
 
     session.propose(SwitchoverCommand::Confirm(id.clone()).into()).await?;
     Ok(warnings)
+}
+
+/// Checks that this primary signs with the key that it has stored.
+pub(crate) async fn check_active_root(context: &ServerContext, state: &State) -> Result<(), ServiceError> {
+    let root = state.roots().mesh().active().ok_or_else(ServiceError::uninitialized)?;
+    let provider = context.providers.for_root(state, root);
+    let provider = provider.map_err(|error| ServiceError::Conflict(format_chain(&error)))?;
+
+    check_signature(context, state, &*provider, root).await
 }
 
 async fn store_keys(session: &dyn Session, state: &State, keys: &[SuppliedKey]) -> Result<Vec<Warning>, ServiceError> {
@@ -189,12 +244,12 @@ fn key_of<'a>(root: &Root, keys: &'a [SuppliedKey]) -> Result<KeySource<'a>, Ser
 }
 
 async fn check_signature(
-    session: &dyn Session,
+    context: &ServerContext,
     state: &State,
     provider: &dyn CaProvider,
     root: &Root,
 ) -> Result<(), ServiceError> {
-    sign_test_issuer(session, state, provider, root).await.map_err(|error| {
+    sign_test_issuer(context, state, provider, root).await.map_err(|error| {
         ServiceError::Unavailable(format!(
             "this datacenter cannot sign with root {}: {}",
             root.material.id,
@@ -205,12 +260,11 @@ async fn check_signature(
 
 /// Signs and verifies an issuer, and discards it together with its key.
 async fn sign_test_issuer(
-    session: &dyn Session,
+    context: &ServerContext,
     state: &State,
     provider: &dyn CaProvider,
     root: &Root,
 ) -> Result<(), StepError> {
-    let context = session.server();
     let own = &context.identity;
 
     let key = context.issuance.key_factory.generate(KeyKind::EcP256)?;
@@ -218,7 +272,7 @@ async fn sign_test_issuer(
     let csr = VerifiedIssuerCsr::verify(request.as_bytes(), &CsrLimits::default())?;
 
     let (now, ttl) =
-        state.cluster().clock().ca_validity(session.now(), state.roots().ca_config().config.intermediate_ttl);
+        state.cluster().clock().ca_validity(context.now(), state.roots().ca_config().config.intermediate_ttl);
     let issuer = IssuerToSign {
         csr: csr.clone(),
         datacenter: own.datacenter.clone(),
@@ -230,6 +284,6 @@ async fn sign_test_issuer(
     let certificate = provider.sign_issuer(root, issuer).await?.der;
 
     let root = CertificateFacts::read(root.material.certificate.as_bytes())?;
-    check_issuer(certificate.as_bytes(), csr.public_key(), &root, &own.trust_domain, session.now())?;
+    check_issuer(certificate.as_bytes(), csr.public_key(), &root, &own.trust_domain, context.now())?;
     Ok(())
 }

@@ -189,10 +189,11 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
     };
 
     match response.await {
-        Ok(report) => {
+        Ok(mut report) => {
             let awaits_handback = report.awaits_handback;
+            let inheritance = std::mem::take(&mut report.inheritance);
             context.status.reports.receive(state, &primary.name, report, context.replica.cluster_time());
-            if awaits_handback && let Err(error) = hand_back(context, channels, state, primary).await {
+            if awaits_handback && let Err(error) = hand_back(context, channels, state, primary, &inheritance).await {
                 log::warn!(
                     error = describe(&*error),
                     "cannot hand back this datacenter's records to the primary; retrying"

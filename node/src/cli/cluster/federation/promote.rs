@@ -1,12 +1,15 @@
 //! `carrack federation promote`: makes a secondary datacenter the primary.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
+use carrack_authority::time::Timestamp;
+use carrack_base::keys::aws_lc::AwsLcKeyFactory;
 use carrack_client::{
     Response,
     backup::{PromotionRequest, PromotionResponse},
     endpoints::{CREATE_BINDING_RULE, DELETE_AUTH_METHOD, LIST_AUTH_METHODS, PROMOTE_DATACENTER, WRITE_AUTH_METHOD},
 };
+use carrack_ports::error_chain::describe;
 use carrack_server::{
     backup::recover::UnlockedBackup,
     service::{
@@ -15,6 +18,8 @@ use carrack_server::{
     },
 };
 use serde_json::json;
+use time::OffsetDateTime;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::{
     ca::{restore_key, rotation::required_actions},
@@ -23,6 +28,10 @@ use crate::cli::{
     error::CliError,
     output::{Format, Output},
 };
+
+/// How long the command waits for the other secondaries. A dead one must not block the promotion.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The arguments of `carrack federation promote`.
 #[derive(Clone, Debug, clap::Args)]
@@ -73,10 +82,12 @@ impl PromoteArguments {
                 private_key: key.flatten(),
                 pause_before: self.pause_before.clone(),
                 without_fencing: self.without_fencing,
+                certificate: None,
             };
             response = client.send(PROMOTE_DATACENTER.with_body(&request)).await?;
         }
 
+        let can_certify = backup.as_ref().is_some_and(|backup| has_succession_key(backup, &response));
         if let Some(backup) = &backup {
             if !response.has_root_key && !self.plan {
                 response = restore_key(client, backup, &response, output).await?;
@@ -88,6 +99,9 @@ impl PromoteArguments {
             if is_from_former_primary(backup) {
                 self.copy_auth_methods(client, backup, output).await?;
             }
+            if can_certify && !self.plan {
+                response = certify(client, backup, response).await?;
+            }
         }
 
         if output.format() == Format::Json {
@@ -97,6 +111,7 @@ impl PromoteArguments {
         }
 
         print(&response, &plan, output)?;
+        print_secondaries(&response, can_certify, output)?;
         if self.plan {
             return if response.promoted { output.line("Nothing was changed.") } else { Ok(()) };
         }
@@ -169,6 +184,37 @@ async fn restore_key(
     read_promotion(client, false).await
 }
 
+/// Returns whether the backup has the key that the secondaries accept for a certificate of the promotion.
+fn has_succession_key(backup: &UnlockedBackup, promotion: &PromotionResponse) -> bool {
+    let Some(key) = backup.state.roots().succession_key() else { return false };
+    promotion.succession_key_sha256 == Some(key.certificate.digest().to_string())
+}
+
+/// Certifies the promotion, and waits briefly for the other secondaries to follow it.
+async fn certify(
+    client: &Client,
+    backup: &UnlockedBackup,
+    mut promotion: Response<PromotionResponse>,
+) -> Result<Response<PromotionResponse>, CliError> {
+    if let Some(epoch) = promotion.epoch.as_ref().filter(|_| !promotion.reattach.is_empty()) {
+        let now = Timestamp::from_date_time(OffsetDateTime::now_utc());
+        let certificate = backup.certify_promotion(epoch, now, &AwsLcKeyFactory).map_err(|error| {
+            let message = format!("the promotion is complete, but the backup cannot certify it: {}", describe(&*error));
+            CliError::usage(message, "reattach the other secondaries with tokens (docs/runbooks/reattach.md)")
+        })?;
+
+        let request = PromotionRequest { certificate, ..PromotionRequest::default() };
+        promotion = client.send(PROMOTE_DATACENTER.with_body(&request)).await?;
+    }
+
+    let started_at = Instant::now();
+    while !promotion.reattach.is_empty() && started_at.elapsed() < FOLLOW_TIMEOUT {
+        sleep(POLL_INTERVAL).await;
+        promotion = read_promotion(client, false).await?;
+    }
+    Ok(promotion)
+}
+
 fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {
     let datacenter = &backup.head.datacenter;
     let cluster = backup.head.cluster;
@@ -181,8 +227,7 @@ fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {
 }
 
 fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Output<'_>) -> Result<(), CliError> {
-    let PromotionResponse { datacenter, former_primary, promoted, root_id, has_root_key, rotation, reattach, .. } =
-        response;
+    let PromotionResponse { datacenter, former_primary, promoted, root_id, has_root_key, rotation, .. } = response;
 
     output.line(&if *promoted {
         format!("Datacenter {datacenter} is now the primary, and has replaced {former_primary}.")
@@ -224,11 +269,27 @@ fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Ou
     for warning in &response.warnings.messages {
         output.line(&format!("- Warning: {warning}"))?;
     }
+    Ok(())
+}
 
-    reattach.iter().try_for_each(|name| {
-        output.line(&format!(
-            "- Reattach {name}: run `carrack federation token --datacenter {name}` in {datacenter}, and restart one \
-             server of {name} with `--join-primary TOKEN`."
-        ))
-    })
+/// Prints what each secondary needs that does not replicate from the promoted datacenter yet.
+fn print_secondaries(response: &PromotionResponse, can_certify: bool, output: &mut Output<'_>) -> Result<(), CliError> {
+    let datacenter = &response.datacenter;
+
+    for name in &response.reattach {
+        let with_token = format!(
+            "run `carrack federation token --datacenter {name}` in {datacenter}, and restart one server of {name} with \
+             `--join-primary TOKEN`"
+        );
+
+        output.line(&match &response.certified_until {
+            Some(expiry) => format!(
+                "- {name} has not followed yet. It does so by itself if it reaches {datacenter} before {expiry}. \
+                 Otherwise {with_token}."
+            ),
+            None if can_certify => format!("- {name} follows {datacenter} by itself."),
+            None => format!("- Reattach {name}: {with_token}."),
+        })?;
+    }
+    Ok(())
 }

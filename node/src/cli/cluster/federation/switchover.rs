@@ -47,7 +47,8 @@ pub struct SwitchoverArguments {
     /// Dry run: check both datacenters and the backup, and list what does not move
     #[arg(long)]
     plan: bool,
-    /// Cancel an unfinished switchover, and lift the freeze of global writes. Fails once the primary is fenced
+    /// Cancel an unfinished switchover, and lift the freeze of global writes. After the fencing, this needs
+    /// feature level 6, and a target that is reachable and not promoted yet
     #[arg(long, conflicts_with = "plan")]
     abandon: bool,
     /// How long to wait for each step
@@ -75,7 +76,7 @@ impl SwitchoverArguments {
             plan = steps.plan(output).await?;
             if !self.plan {
                 steps.perform(output).await.inspect_err(|_| {
-                    output.note("repeat the command to continue, or add --abandon if the primary is not fenced yet");
+                    output.note("repeat the command to continue, or add --abandon to keep the old primary");
                 })?;
             }
         }

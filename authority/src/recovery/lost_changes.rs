@@ -1,0 +1,89 @@
+//! The changes that a datacenter loses when it adopts the tables of a primary that lacks them. They cannot be merged,
+//! because even the deletion of a policy or an intention can grant access.
+
+use std::{collections::BTreeSet, fmt};
+
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::history::LogPosition;
+use crate::federation::Table;
+
+/// Maximum number of lost changes that are listed. Further ones are only counted.
+pub const LOST_CHANGES_MAX: usize = 1_000;
+/// Maximum number of keys in [`Inheritance::rewritten`].
+pub const REWRITTEN_MAX: usize = 2_048;
+
+/// A primary's description of the state from which it has continued.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inheritance {
+    /// How much of each primary's log it has, including its own log. It may lack all of a log that is not listed.
+    pub positions: Vec<LogPosition>,
+    /// The keys of the latest records that it has written or deleted since. Such a write is deliberate, and no loss.
+    pub rewritten: BTreeSet<Uuid>,
+}
+
+/// A resynchronization that may overwrite changes which only this datacenter has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossyResync {
+    /// The tables that may have such changes, until each is resynchronized.
+    pub tables: BTreeSet<Table>,
+    /// See [`Inheritance::rewritten`].
+    pub rewritten: BTreeSet<Uuid>,
+}
+
+/// A record that a resynchronization has returned to an older version.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LostChange {
+    pub kind: LostKind,
+    /// The record's name. It is empty for a setting.
+    pub name: String,
+    pub effect: LostEffect,
+}
+
+/// The kind of record, starting with the operator's safeguards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LostKind {
+    Halt,
+    ForbiddenPromotion,
+    Datacenter,
+    CaConfig,
+    Intention,
+    Policy,
+    Role,
+    Token,
+    ServiceNames,
+    FederatedBundle,
+}
+
+/// What the resynchronization did to the record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LostEffect {
+    Recreated,
+    Overwritten,
+    Deleted,
+}
+
+impl fmt::Display for LostChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        match self.kind {
+            LostKind::Halt => return f.write_str("the halt was lifted"),
+            LostKind::ForbiddenPromotion => return write!(f, "the promotion of `{name}` was allowed again"),
+            LostKind::Datacenter => return write!(f, "the removed datacenter `{name}` is a member again"),
+            LostKind::CaConfig => f.write_str("the CA configuration")?,
+            LostKind::Intention => write!(f, "the intention `{name}`")?,
+            LostKind::Policy => write!(f, "the policy `{name}`")?,
+            LostKind::Role => write!(f, "the role or namespace `{name}`")?,
+            LostKind::Token => write!(f, "the token {name}")?,
+            LostKind::ServiceNames => write!(f, "the record of the names of `{name}`")?,
+            LostKind::FederatedBundle => write!(f, "the bundle of `{name}`")?,
+        }
+
+        f.write_str(match self.effect {
+            LostEffect::Recreated => " was recreated",
+            LostEffect::Overwritten => " was overwritten",
+            LostEffect::Deleted => " was deleted",
+        })
+    }
+}

@@ -1,0 +1,197 @@
+//! Lists the changes that a datacenter loses when it adopts the tables of a primary that lacks them.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use crate::{
+    federation::{Cursor, ReplicationUpdate, Table},
+    id::Revision,
+    issuance::{service_names::ServiceNamesKey, trust::FederatedBundle},
+    levels::PRIMARY_HISTORY,
+    outcome::{Outcome, Rejection, WatchKey},
+    recovery::{
+        history::LogPosition,
+        lost_changes::{Inheritance, LostChange, LostEffect, LostKind, REWRITTEN_MAX},
+    },
+    spiffe::Name,
+    state::{ApplyContext, RecordChange, State, StateRecord, check},
+};
+
+/// The tables that a resynchronization overwrites. Revocations are merged instead.
+const OVERWRITTEN_TABLES: [Table; 5] =
+    [Table::Ca, Table::Datacenters, Table::Policies, Table::Tokens, Table::Intentions];
+/// The position of a table with changes that no other datacenter can have.
+const UNREPLICATED: Revision = Revision(u64::MAX);
+
+impl State {
+    /// Describes the state from which this primary has continued, for a secondary that is about to hand back.
+    pub fn inheritance(&self) -> Inheritance {
+        let Some(own) = self.cluster.identity().map(|own| own.id) else { return Inheritance::default() };
+
+        let rollback = self.recovery.rollback().and_then(|rollback| rollback.position.clone());
+        let mut positions = vec![rollback.unwrap_or_else(|| LogPosition::at_end(own))];
+        for inherited in self.recovery.history().epochs.iter().rev().filter_map(|epoch| epoch.inherited.as_ref()) {
+            if positions.iter().all(|later| later.cluster != inherited.cluster) {
+                positions.push(inherited.clone());
+            }
+        }
+
+        // Every takeover and rollback empties the change histories.
+        let histories = self.revisions.histories();
+        let changes = [&histories.policies, &histories.tokens, &histories.intentions].map(|history| history.entries());
+        let changes = BTreeSet::from_iter(changes.into_iter().flatten());
+        let rewritten = changes.into_iter().rev().take(REWRITTEN_MAX).map(|(_, key)| key).collect();
+
+        Inheritance { positions, rewritten }
+    }
+
+    /// Returns the position of this datacenter's copies of the global tables, as `successor` must interpret it.
+    pub(super) fn position_of_tables(&self, successor: &Name) -> Option<LogPosition> {
+        let Some(primary) = self.cluster.primary() else {
+            let own = self.cluster.identity()?.id;
+            return Some(LogPosition::new(own, |table| self.last_own_change(table, successor)));
+        };
+        if let Some(copy) = self.recovery.former_copy() {
+            return Some(copy.clone());
+        }
+
+        let primary = self.federation.datacenter(primary)?.cluster;
+        Some(LogPosition::new(primary, |table| self.federation.replication_progress(table).cursor.revision))
+    }
+
+    /// Returns the revision of a primary's last change to a table.
+    fn last_own_change(&self, table: Table, successor: &Name) -> Revision {
+        let revision = match table {
+            // The table's own revision also advances with the fencing.
+            Table::Ca => self.modified(&WatchKey::CaConfig),
+            _ => self.revisions.table_revision(table),
+        };
+        let Some(rollback) = self.recovery.rollback() else { return revision };
+
+        // A rollback marks every table as changed, and a primary changes its list of datacenters without an operator.
+        if revision <= rollback.revision || table == Table::Datacenters {
+            return rollback.position.as_ref().map_or(revision, |position| position.revision(table).min(revision));
+        }
+
+        // A successor that has missed the rollback has none of the later changes, whatever revisions they reuse.
+        if self.recovery.awaits_handback(successor) { UNREPLICATED } else { revision }
+    }
+
+    /// Notes the tables in which this secondary may be ahead of its primary, and restarts their replication. The
+    /// cursors may point into a part of the log that the primary has written again.
+    pub(super) fn prepare_resync(
+        &mut self,
+        change: &mut ApplyContext,
+        primary: &Uuid,
+        inheritance: &Inheritance,
+    ) -> Result<Outcome, Rejection> {
+        self.federation.check_primary_cluster(&self.cluster, primary)?;
+        check::at_most("rewritten records", inheritance.rewritten.len(), REWRITTEN_MAX)?;
+        let copy = self.cluster.primary().and_then(|name| self.position_of_tables(name)).unwrap_or_default();
+
+        let inherited = inheritance.positions.iter().find(|position| position.cluster == copy.cluster);
+        for table in OVERWRITTEN_TABLES {
+            let revision = copy.revision(table);
+            if revision == UNREPLICATED || inherited.is_none_or(|position| revision > position.revision(table)) {
+                self.recovery.expect_losses(table, &inheritance.rewritten);
+            }
+        }
+
+        let position = self.recovery.replica_position(&self.federation);
+        self.recovery.keep_positions(position, copy);
+        self.recovery.drop_unfenced_switchover();
+        self.federation.restart_replication();
+        change.touch(WatchKey::Replication);
+        Ok(Outcome::Done)
+    }
+
+    /// Returns a copy of this state if `update` may overwrite changes that only this secondary has.
+    pub(super) fn state_before_losses(&mut self, update: &ReplicationUpdate) -> Option<Self> {
+        let table = update.table;
+        let is_expected = self.recovery.lossy_resync_of(table).is_some();
+
+        if !is_expected && self.cluster.supports(PRIMARY_HISTORY) && reveals_rollback(update) {
+            self.recovery.expect_losses(table, &BTreeSet::new());
+        }
+        self.recovery.lossy_resync_of(table).map(|_| self.clone())
+    }
+
+    pub(super) fn record_losses(&mut self, before: &Self, update: &ReplicationUpdate) {
+        let Some(resync) = before.recovery.lossy_resync_of(update.table) else { return };
+
+        for difference in before.differences(self) {
+            if let Some((lost, key)) = before.describe_loss(&difference)
+                && key.is_none_or(|key| !resync.rewritten.contains(&key))
+            {
+                self.recovery.add_lost_change(lost);
+            }
+        }
+
+        if update.is_all {
+            self.recovery.finish_resync(update.table);
+        }
+    }
+
+    /// Returns the loss of an operator's change with its record's key, or `None` for a routine difference.
+    fn describe_loss(&self, difference: &RecordChange) -> Option<(LostChange, Option<Uuid>)> {
+        let (record, effect) = match difference {
+            (Some(old), Some(_)) => (old, LostEffect::Overwritten),
+            (Some(old), None) => (old, LostEffect::Deleted),
+            (None, new) => (new.as_ref()?, LostEffect::Recreated),
+        };
+        let existed = effect != LostEffect::Recreated;
+        let names =
+            |service: &Name| (LostKind::ServiceNames, service.to_string(), Some(ServiceNamesKey::new(service).0));
+
+        let (kind, name, key) = match record {
+            StateRecord::Policy(policy) => (LostKind::Policy, policy.name.clone(), Some(policy.id.0)),
+            StateRecord::Role(role) => (LostKind::Role, role.name.clone(), Some(role.id.0)),
+            StateRecord::Intention(intention) => {
+                let name = format!("{} -> {}", intention.source, intention.destination);
+                (LostKind::Intention, name, Some(intention.key().0))
+            }
+            // A workload whose login token is lost logs in again.
+            StateRecord::Token(token) if !token.is_local && token.auth_method.is_none() => {
+                (LostKind::Token, token.accessor.to_string(), Some(token.accessor.0))
+            }
+            StateRecord::ServiceNames(record) => names(&record.service),
+            StateRecord::AssignedNames(record) => names(&record.service),
+            // The primary refreshes an outdated bundle by itself.
+            StateRecord::FederatedBundle(bundle) if effect != LostEffect::Overwritten => {
+                let key = FederatedBundle::key_of(&bundle.trust_domain);
+                (LostKind::FederatedBundle, bundle.trust_domain.to_string(), Some(key))
+            }
+            StateRecord::Head(_) | StateRecord::RotationPeriod(_) | StateRecord::LeafLifetimes(_) if existed => {
+                let lost =
+                    LostChange { kind: LostKind::CaConfig, name: String::new(), effect: LostEffect::Overwritten };
+                return Some((lost, None));
+            }
+            StateRecord::PrimaryHalted(true) => (LostKind::Halt, String::new(), None),
+            // The promotion of the primary itself is a later decision.
+            StateRecord::ForbiddenPromotion(name) if existed && self.cluster.primary() != Some(name) => {
+                (LostKind::ForbiddenPromotion, name.to_string(), None)
+            }
+            StateRecord::Datacenter(member) if !existed && self.was_removed(member.cluster) => {
+                (LostKind::Datacenter, member.name.to_string(), None)
+            }
+            _ => return None,
+        };
+
+        Some((LostChange { kind, name, effect }, key))
+    }
+
+    fn was_removed(&self, cluster: Uuid) -> bool {
+        self.revocation.shared_removals().iter().any(|removed| removed.cluster == Some(cluster))
+    }
+}
+
+/// Returns whether an update shows that the primary has returned to an older state without declaring it.
+fn reveals_rollback(ReplicationUpdate { table, from, to, .. }: &ReplicationUpdate) -> bool {
+    match table {
+        Table::Ca | Table::Datacenters => to.revision < from.revision,
+        // The cursor is reset if it is ahead of the primary's log, or if the digests differ.
+        Table::Policies | Table::Tokens | Table::Intentions => *to == Cursor::default() && from != to,
+        Table::Revocations | Table::RevokedIssuers => false,
+    }
+}

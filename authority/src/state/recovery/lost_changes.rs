@@ -1,0 +1,72 @@
+//! Stores which tables may lose changes in their next resynchronization, and the changes that were lost.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use uuid::Uuid;
+
+use super::RecoveryState;
+use crate::{
+    federation::Table,
+    outcome::Outcome,
+    recovery::{
+        history::LogPosition,
+        lost_changes::{LOST_CHANGES_MAX, LossyResync, LostChange},
+        takeover::ReplicaPosition,
+    },
+};
+
+impl RecoveryState {
+    /// Returns the lost changes that are listed, starting with the operator's safeguards.
+    pub fn lost_changes(&self) -> impl Iterator<Item = &LostChange> {
+        self.lost_changes.iter()
+    }
+
+    /// Returns the number of lost changes, including those that are not listed.
+    pub fn lost_change_count(&self) -> u64 {
+        self.lost_changes.len() as u64 + self.unlisted_lost_changes
+    }
+
+    pub(in crate::state) fn former_copy(&self) -> Option<&LogPosition> {
+        self.former_copy.as_deref()
+    }
+
+    /// Keeps the positions of the local tables for the handback, before their cursors are reset.
+    pub(in crate::state) fn keep_positions(&mut self, position: ReplicaPosition, copy: LogPosition) {
+        self.former_position = Some(position);
+        self.former_copy = Some(Arc::new(copy));
+    }
+
+    /// Returns the resynchronization if `table` may lose changes in it.
+    pub(in crate::state) fn lossy_resync_of(&self, table: Table) -> Option<&Arc<LossyResync>> {
+        self.lossy_resync.as_ref().filter(|resync| resync.tables.contains(&table))
+    }
+
+    pub(in crate::state) fn expect_losses(&mut self, table: Table, rewritten: &BTreeSet<Uuid>) {
+        let resync = Arc::make_mut(self.lossy_resync.get_or_insert_default());
+        resync.tables.insert(table);
+        resync.rewritten.clone_from(rewritten);
+    }
+
+    pub(in crate::state) fn finish_resync(&mut self, table: Table) {
+        if let Some(resync) = &mut self.lossy_resync {
+            Arc::make_mut(resync).tables.remove(&table);
+        }
+        self.lossy_resync.take_if(|resync| resync.tables.is_empty());
+    }
+
+    pub(in crate::state) fn add_lost_change(&mut self, lost: LostChange) {
+        self.lost_changes.insert(lost);
+
+        // The safeguards sort first, so they stay listed.
+        if self.lost_changes.len() > LOST_CHANGES_MAX {
+            self.lost_changes.remove_max();
+            self.unlisted_lost_changes += 1;
+        }
+    }
+
+    pub(in crate::state) fn dismiss_lost_changes(&mut self) -> Outcome {
+        self.lost_changes.clear();
+        self.unlisted_lost_changes = 0;
+        Outcome::Done
+    }
+}

@@ -1,0 +1,60 @@
+//! Delays the global writes of a primary on hold. It may be about to learn that it has been replaced, or that the
+//! caller's token was deleted.
+
+use std::time::Duration;
+
+use carrack_authority::{Command, State, recovery::takeover::HANDBACK_HOLD_MAX};
+use carrack_server::context::ServerContext;
+use tokio::time::{Instant, sleep};
+
+use crate::http::error::HttpError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Covers the hold, and the election before it.
+const DELAY_MAX: Duration = HANDBACK_HOLD_MAX.saturating_add(Duration::from_secs(5));
+
+/// Returns whether `command` must wait for the end of the hold.
+pub(super) fn must_wait(context: &ServerContext, state: &State, command: &Command) -> bool {
+    state.cluster().acts_as_primary()
+        && context.hold_reason(state).is_some()
+        && !is_urgent(command)
+        && state.writes_global_data(context.identity.node, command)
+}
+
+pub(super) async fn wait_for_end(context: &ServerContext) -> Result<(), HttpError> {
+    let deadline = Instant::now() + DELAY_MAX;
+
+    loop {
+        let applied = context.replica.state();
+        let Some(reason) = context.hold_reason(&applied.state).filter(|_| applied.state.cluster().acts_as_primary())
+        else {
+            return Ok(());
+        };
+        if Instant::now() >= deadline {
+            return Err(HttpError::Unavailable(reason));
+        }
+
+        drop(applied);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether an incident or the recovery itself needs the command at once. The removal of a datacenter is not
+/// among them, because it would cancel the handback that returns the deletion of the caller's token.
+const fn is_urgent(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::SetHalt { halted: true }
+            | Command::RevokeLeaf { .. }
+            | Command::RevokeLeaves(_)
+            | Command::RevokeIssuer { .. }
+            | Command::TaintRoot { .. }
+            | Command::RevokeRoot { .. }
+            | Command::ReportCompromise { .. }
+            | Command::DeleteJwtKey { .. }
+            | Command::DeleteToken { .. }
+            | Command::RequestRemoval { .. }
+            | Command::BootstrapAcl { .. }
+            | Command::Recovery(_)
+    )
+}

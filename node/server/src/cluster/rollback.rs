@@ -1,0 +1,101 @@
+//! Holds a server that an operator has started from an older state, until its datacenter has recorded the rollback.
+//!
+//! `go-on-alone` and `--all-restored` leave a marker in the data directory, so that a crash cannot lose the declaration.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State, WatchKey, id::Revision, levels::PRIMARY_HISTORY, plan::renew::RECHECK_INTERVAL,
+    recovery::command::RecoveryCommand,
+};
+use carrack_base::log;
+use carrack_raft::AppliedState;
+use futures::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{
+    context::ServerContext,
+    reconciler::{Step, StepError, Task, TaskScope, propose},
+};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The server serves no client until the next attempt, so this is short.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A rollback that this server's operator has declared, and that the replicated state does not show yet.
+#[derive(Debug, Default)]
+pub struct PendingRollback {
+    /// The end of the log with which this server started.
+    last_index: Mutex<Option<Revision>>,
+}
+
+impl PendingRollback {
+    pub fn new(last_index: Option<Revision>) -> Self {
+        Self { last_index: Mutex::new(last_index) }
+    }
+
+    /// Returns why this server serves no trust bundle and issues nothing yet, or `None` if it does.
+    pub fn hold_reason(&self, state: &State) -> Option<String> {
+        if self.last_index.lock().is_none() || state.federation().datacenters().next().is_none() {
+            return state.handback_hold();
+        }
+
+        let reason = "this server was started from an older state, and serves clients once its datacenter has a leader \
+                      and has asked the other datacenters for later revocations";
+        Some(reason.into())
+    }
+}
+
+/// The task that records this server's pending rollback.
+pub struct RollbackTask(pub Arc<ServerContext>);
+
+impl Task for RollbackTask {
+    fn name(&self) -> &'static str {
+        "record a rollback"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[]
+    }
+
+    fn step(&self, _observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let context = &self.0;
+            let Some(last_index) = *context.cluster.rollback.last_index.lock() else {
+                return Ok(Step::Idle(RECHECK_INTERVAL));
+            };
+
+            let applied = match context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await {
+                Ok(applied) => applied,
+                // Other tasks report a missing leader.
+                Err(error) => {
+                    log::debug!(%error, "cannot record the rollback without a leader");
+                    return Ok(Step::Idle(RETRY_INTERVAL));
+                }
+            };
+
+            let state = &applied.state;
+            if state.cluster().supports(PRIMARY_HISTORY) && !state.has_rollback_after(last_index) {
+                propose(&context.replica, RecoveryCommand::RecordRollback { last_index }.into()).await?;
+                return Ok(Step::Acted);
+            }
+            if !state.cluster().supports(PRIMARY_HISTORY) && state.federation().datacenters().next().is_some() {
+                log::warn!(
+                    "below feature level 6, other datacenters do not return the revocations that this one has lost; \
+                     repeat them as described in docs/runbooks/lost-changes.md"
+                );
+            }
+
+            // The applied state now has the hold.
+            context.data_directory.clear_rollback_marker()?;
+            *context.cluster.rollback.last_index.lock() = None;
+            Ok(Step::Acted)
+        }
+        .boxed()
+    }
+}
