@@ -16,7 +16,7 @@ use crate::cli::{
 #[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("what")
     .required(true)
-    .args(["root", "datacenter", "provider_credentials", "party", "disconnected_for"]))]
+    .args(["root", "datacenter", "provider_credentials", "lost_changes", "party", "disconnected_for"]))]
 pub struct DismissArguments {
     /// ID of the root, as shown by `carrack status`
     #[arg(long, value_name = "ID")]
@@ -28,20 +28,26 @@ pub struct DismissArguments {
     /// and have then replaced the root
     #[arg(long)]
     provider_credentials: bool,
+    /// Confirm that you have repeated the changes that were lost in a recovery, or do not need them. In the primary,
+    /// this covers the secondaries too
+    #[arg(long)]
+    lost_changes: bool,
     /// A party of this datacenter, such as agent/web-1. Nothing waits for it until it reconnects. Can be repeated
     #[arg(long, value_name = "ID")]
     party: Vec<String>,
     /// Dismiss every agent and program that has been disconnected for at least this long, such as 1h
     #[arg(long, value_name = "DURATION")]
     disconnected_for: Option<String>,
-    /// List the parties without dismissing them
+    /// List the parties or the lost changes without dismissing them
     #[arg(long, conflicts_with_all = ["root", "datacenter", "provider_credentials"])]
     plan: bool,
 }
 
 impl DismissArguments {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        if self.root.is_some() || self.datacenter.is_some() || self.provider_credentials {
+        if self.lost_changes {
+            self.dismiss_lost_changes(client, output).await
+        } else if self.root.is_some() || self.datacenter.is_some() || self.provider_credentials {
             self.dismiss_warning(client, output).await
         } else {
             self.dismiss_parties(client, output).await
@@ -65,6 +71,37 @@ impl DismissArguments {
         } else {
             "Dismissed: `carrack status` does not report it. Nothing was revoked."
         })
+    }
+
+    async fn dismiss_lost_changes(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let request = || {
+            if self.plan { endpoints::LIST_LOST_CHANGES.request() } else { endpoints::DISMISS_LOST_CHANGES.request() }
+        };
+
+        let mut losses = vec![client.send(request()).await?.value];
+        for datacenter in losses[0].other_datacenters.clone() {
+            losses.push(client.send(request().query("dc", &datacenter)).await?.value);
+        }
+
+        losses.retain(|lost| lost.count > 0);
+        if output.format() == Format::Json {
+            return output.json(&json!({ "Dismissed": !self.plan, "Datacenters": losses }));
+        }
+        if losses.is_empty() {
+            return output.line("Nothing to dismiss: no lost changes are recorded.");
+        }
+
+        for lost in &losses {
+            let heading = if self.plan { "Lost" } else { "Dismissed" };
+            output.line(&format!("{heading} in {}:", visible(&lost.datacenter)))?;
+            lost.changes.iter().try_for_each(|change| output.line(&format!("  {}", visible(change))))?;
+
+            let unlisted = lost.count.saturating_sub(lost.changes.len() as u64);
+            if unlisted > 0 {
+                output.line(&format!("  and {unlisted} more"))?;
+            }
+        }
+        Ok(())
     }
 
     async fn dismiss_parties(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
