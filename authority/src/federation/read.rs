@@ -35,6 +35,10 @@ const BYTES_MAX: usize = 128 * 1024;
 /// Size limit for the changes of one log entry, which are never split during a full sync. These changes, plus up to
 /// [`BYTES_MAX`] before them, must fit in one value in the secondary's Raft log. A larger entry restarts the full sync.
 const ENTRY_BYTES_MAX: usize = 256 * 1024;
+/// With more secondaries than this, the largest list that they can report leaves too little room for a whole history in
+/// one value of a secondary's Raft log.
+const LARGE_FEDERATION: usize = 48;
+const LARGE_FEDERATION_EPOCHS_MAX: usize = 64;
 
 fn records_max() -> usize {
     Parameters::current().records_per_change
@@ -89,10 +93,11 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
             let known = all.map(|(datacenter, servers)| KnownDatacenter { datacenter, servers }).collect();
             let forbidden = state.federation().forbidden_promotions().clone();
 
-            match state.succession() {
-                Some(succession) => Change::DatacentersAndSuccession(known, forbidden, Box::new(succession)),
-                None => Change::datacenters(known, forbidden),
+            let Some(mut succession) = state.succession() else { return Change::datacenters(known, forbidden) };
+            if state.federation().datacenters().count() > LARGE_FEDERATION {
+                succession.history.keep_latest(LARGE_FEDERATION_EPOCHS_MAX);
             }
+            Change::DatacentersAndSuccession(known, forbidden, Box::new(succession))
         }),
         Table::Policies => record_table_update::<PolicyRecord>(state, from),
         Table::Tokens => record_table_update::<Token>(state, from),

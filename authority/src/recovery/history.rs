@@ -132,8 +132,11 @@ impl PrimaryHistory {
 
     pub(crate) fn push(&mut self, epoch: Epoch) {
         self.epochs.push(epoch);
+        self.keep_latest(EPOCHS_MAX);
+    }
 
-        let excess = self.epochs.len().saturating_sub(EPOCHS_MAX);
+    pub(crate) fn keep_latest(&mut self, count: usize) {
+        let excess = self.epochs.len().saturating_sub(count);
         self.epochs.drain(..excess);
     }
 }
