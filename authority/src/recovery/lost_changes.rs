@@ -64,26 +64,27 @@ pub enum LostEffect {
     Deleted,
 }
 
+/// Names the change that was lost, which is the opposite of its [`LostEffect`].
 impl fmt::Display for LostChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = &self.name;
-        match self.kind {
-            LostKind::Halt => return f.write_str("the halt was lifted"),
-            LostKind::ForbiddenPromotion => return write!(f, "the promotion of `{name}` was allowed again"),
-            LostKind::Datacenter => return write!(f, "the removed datacenter `{name}` is a member again"),
-            LostKind::CaConfig => f.write_str("the CA configuration")?,
-            LostKind::Intention => write!(f, "the intention `{name}`")?,
-            LostKind::Policy => write!(f, "the policy `{name}`")?,
-            LostKind::Role => write!(f, "the role or namespace `{name}`")?,
-            LostKind::Token => write!(f, "the token {name}")?,
-            LostKind::ServiceNames => write!(f, "the record of the names of `{name}`")?,
-            LostKind::FederatedBundle => write!(f, "the bundle of `{name}`")?,
-        }
+        let change = match self.effect {
+            LostEffect::Recreated => "the deletion of",
+            LostEffect::Overwritten => "a change to",
+            LostEffect::Deleted => "the creation of",
+        };
 
-        f.write_str(match self.effect {
-            LostEffect::Recreated => " was recreated",
-            LostEffect::Overwritten => " was overwritten",
-            LostEffect::Deleted => " was deleted",
-        })
+        match self.kind {
+            LostKind::Halt => f.write_str("the halt"),
+            LostKind::ForbiddenPromotion => write!(f, "the ban on the promotion of `{name}`"),
+            LostKind::Datacenter => write!(f, "the removal of the datacenter `{name}`"),
+            LostKind::CaConfig => write!(f, "{change} the CA configuration"),
+            LostKind::Intention => write!(f, "{change} the intention `{name}`"),
+            LostKind::Policy => write!(f, "{change} the policy `{name}`"),
+            LostKind::Role => write!(f, "{change} the role or namespace `{name}`"),
+            LostKind::Token => write!(f, "{change} the token {name}"),
+            LostKind::ServiceNames => write!(f, "{change} the names of `{name}`"),
+            LostKind::FederatedBundle => write!(f, "{change} the bundle of `{name}`"),
+        }
     }
 }

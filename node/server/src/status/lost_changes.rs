@@ -50,7 +50,7 @@ fn lost_changes_problem(state: &State) -> Option<String> {
 
     let named = list(state.recovery().lost_changes().map(ToString::to_string), count);
     Some(format!(
-        "`{own}` had changes that the primary lacked after a recovery, and has returned to the primary's version: \
+        "`{own}` has lost changes that the primary lacked after a recovery: \
          {named}. `carrack ca dismiss --lost-changes --plan` lists them, and the audit log of `{own}` has their values. \
          Repeat those that you need, and run `carrack ca dismiss --lost-changes` (docs/runbooks/lost-changes.md)"
     ))
