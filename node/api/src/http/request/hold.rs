@@ -1,9 +1,9 @@
-//! Delays the global writes of a primary on hold. It may be about to learn that it has been replaced, or that the
-//! caller's token was deleted.
+//! Delays the global writes and the new credentials of a datacenter on hold. It may be about to learn that it has been
+//! replaced, or that the caller's token was deleted.
 
 use std::time::Duration;
 
-use carrack_authority::{Command, State, recovery::takeover::HANDBACK_HOLD_MAX};
+use carrack_authority::{Command, State, access::acme::AcmeCommand, recovery::takeover::HANDBACK_HOLD_MAX};
 use carrack_server::context::ServerContext;
 use tokio::time::{Instant, sleep};
 
@@ -15,26 +15,23 @@ const DELAY_MAX: Duration = HANDBACK_HOLD_MAX.saturating_add(Duration::from_secs
 
 /// Returns whether `command` must wait for the end of the hold.
 pub(super) fn must_wait(context: &ServerContext, state: &State, command: &Command) -> bool {
-    state.cluster().acts_as_primary()
-        && context.hold_reason(state).is_some()
-        && !is_urgent(command)
-        && state.writes_global_data(context.identity.node, command)
+    if context.hold_reason(state).is_none() || is_urgent(command) {
+        return false;
+    }
+
+    grants_access(command)
+        || state.cluster().acts_as_primary() && state.writes_global_data(context.identity.node, command)
 }
 
 pub(super) async fn wait_for_end(context: &ServerContext) -> Result<(), HttpError> {
     let deadline = Instant::now() + DELAY_MAX;
 
     loop {
-        let applied = context.replica.state();
-        let Some(reason) = context.hold_reason(&applied.state).filter(|_| applied.state.cluster().acts_as_primary())
-        else {
-            return Ok(());
-        };
+        let Some(reason) = context.hold_reason(&context.replica.state().state) else { return Ok(()) };
         if Instant::now() >= deadline {
             return Err(HttpError::Unavailable(reason));
         }
 
-        drop(applied);
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -56,5 +53,22 @@ const fn is_urgent(command: &Command) -> bool {
             | Command::RequestRemoval { .. }
             | Command::BootstrapAcl { .. }
             | Command::Recovery(_)
+    )
+}
+
+/// Returns whether the command can create a credential that would outlast the deletion of the caller's token.
+const fn grants_access(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::PutToken { .. }
+            | Command::PutAnnotated { .. }
+            | Command::PutAuthMethod { .. }
+            | Command::PutBindingRule { .. }
+            | Command::CreateJoinToken(_)
+            | Command::CreateJoinTokenBy { .. }
+            | Command::CreateAgentToken(_)
+            | Command::SetRecoveryRecipients { .. }
+            | Command::Import(_)
+            | Command::Acme(AcmeCommand::CreateCredential(_))
     )
 }
