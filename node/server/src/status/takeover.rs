@@ -138,9 +138,9 @@ fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
         format!(
             "{servers} can still sign certificates under the roots {} if it returns where this datacenter cannot reach \
              it. In the primary, run `carrack ca rotate` if one of these roots is active, and then `carrack ca revoke \
-             --root` for each. If the lost servers' disks are destroyed, run `carrack ca dismiss-lost-servers` \
-             instead. Before you revoke a root, renew the certificates that no agent manages \
-             (docs/runbooks/retire-lost-servers.md)",
+             --root` for each. If the lost servers' disks are destroyed, or every server has reattached, run \
+             `carrack ca dismiss-lost-servers` instead. Before you revoke a root, renew the certificates that no agent \
+             manages (docs/runbooks/retire-lost-servers.md)",
             roots.join(", ")
         )
     })

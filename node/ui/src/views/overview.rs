@@ -42,8 +42,13 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
         .and_then(|datacenter| datacenter.status.as_ref());
     let activity = activity(visit, local.map_or(&[], |status| &status.members)).await;
 
+    // A fenced primary is halted, but only a reattachment ends that.
+    let is_fence = |problem: &ProblemEntry| problem.code == ProblemCode::PrimarySuperseded.as_str();
+    let is_fenced = local.is_some_and(|status| status.problem_details.iter().any(is_fence));
+
     let values = json!({
         "datacenters": datacenters, "local": local, "stopped": stopped, "problems": problems, "activity": activity,
+        "is_fenced": is_fenced,
     });
     visit.render("overview.html", values)
 }
