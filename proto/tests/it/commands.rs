@@ -21,6 +21,7 @@ mod pod_agents;
 mod pod_certificates;
 mod post_quantum;
 mod rotations;
+pub(crate) mod succession;
 mod takeover;
 mod withdrawals;
 
@@ -599,7 +600,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_match_the_golden_bytes_of_their_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 132, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 133, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -611,7 +612,7 @@ fn entry_matches_its_golden_bytes() {
 #[test]
 fn records_match_the_golden_bytes_of_their_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 105, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 106, "a new kind of record needs its golden bytes");
 }
 
 #[test]

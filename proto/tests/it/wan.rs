@@ -269,6 +269,9 @@ fn changes() -> Vec<Change> {
     let switched = ca(EmergencyControls { is_halted: true, tainted: vec![tainted] });
     let limited = Change::DatacentersAndLimits(known.clone(), [known[0].datacenter.name.clone()].into());
 
+    let succession = Box::new(crate::commands::succession::succession());
+    let with_history = Change::DatacentersAndSuccession(known.clone(), [].into(), succession);
+
     let mut changes = vec![Change::Nothing, ca(EmergencyControls::default()), Change::DatacentersAndServers(known)];
     let issuer = KeyId([30; 20]);
     let root = KeyId([31; 20]);
@@ -281,7 +284,7 @@ fn changes() -> Vec<Change> {
         changes.push(Change::Tokens { page, put, deleted: vec![AccessorId(id(21))] });
         changes.push(Change::Intentions { page, put: intentions(), deleted: vec![IntentionKey(id(29))] });
     }
-    changes.push(limited);
+    changes.extend([limited, with_history]);
     changes.extend(with_settings);
 
     let text = |text: &str| text.parse().unwrap();

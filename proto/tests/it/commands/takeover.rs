@@ -26,7 +26,9 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-use super::{agents, config, datacenter, facts, name, new_root, remote_issuer, root, rotations, sealed, servers};
+use super::{
+    agents, config, datacenter, facts, name, new_root, remote_issuer, root, rotations, sealed, servers, succession,
+};
 
 const POSITION: ReplicaPosition = ReplicaPosition { ca: Revision(1), tokens: Revision(2) };
 
@@ -73,7 +75,8 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::RemoveLostServer { node: NodeId(34) },
     ];
 
-    parts.into_iter().chain(others).chain([with_settings]).chain(switchover_steps().map(Command::from)).collect()
+    let switchover = switchover_steps().map(Command::from);
+    parts.into_iter().chain(others).chain([with_settings]).chain(switchover).chain(succession::commands()).collect()
 }
 
 fn ca_with_settings(table: CaTable) -> Command {
@@ -161,5 +164,6 @@ pub(crate) fn records() -> Vec<StateRecord> {
             since: Timestamp(33),
         })));
     }
+    records.extend(succession::records());
     records
 }
