@@ -57,6 +57,8 @@ fn missing_from<'a>(others: &[StateRecord], records: &'a [StateRecord]) -> Vec<&
 
 fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
     match record {
+        // The history follows from audited commands, and a handback only shortens the list in a rollback's record.
+        StateRecord::Recovery(_) => true,
         StateRecord::Crl(CrlStateRecord::Crl(_) | CrlStateRecord::Report(..) | CrlStateRecord::Delivery(_))
         | StateRecord::Crl(CrlStateRecord::SubscriberToken(..))
         | StateRecord::Acme(AcmeRecord::Order(_) | AcmeRecord::Revocation(_) | AcmeRecord::DeletedCredential(..)) => {

@@ -175,4 +175,5 @@ command_kinds! {
     Command::CreateAgentTokenForPod(..),
     Command::RecordPodLogin(..),
     Command::RemoveLostServer { .. },
+    Command::Recovery(..),
 }

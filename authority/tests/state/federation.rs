@@ -84,14 +84,9 @@ pub(crate) fn follow(primary: &State, secondary: &mut State, table: Table) -> bo
     let Some(next) = next_update(primary, table, &from) else { return false };
 
     let TableUpdate { change, to, is_all } = next;
-    let command = Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
-        primary: PRIMARY,
-        table,
-        from,
-        to,
-        change,
-        is_all,
-    }));
+    let primary = primary.cluster().identity().unwrap().id;
+    let command =
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate { primary, table, from, to, change, is_all }));
 
     let outcome = propose(secondary, START, command);
     assert_eq!(outcome, Outcome::Done);

@@ -20,7 +20,7 @@ use crate::{
     world::*,
 };
 
-fn outcome_of(state: &State, command: impl Into<Command>) -> &'static str {
+pub(crate) fn outcome_of(state: &State, command: impl Into<Command>) -> &'static str {
     outcome_code(&propose(&mut state.clone(), START, command.into()))
 }
 
@@ -48,7 +48,10 @@ fn fence(id: &SwitchoverId, target: &State) -> SwitchoverCommand {
 }
 
 fn fenced() -> (SwitchoverId, [State; 3]) {
-    let [mut dc1, mut dc2, dc3] = federation_at(5);
+    fence_for_dc2(federation_at(5))
+}
+
+pub(crate) fn fence_for_dc2([mut dc1, mut dc2, dc3]: [State; 3]) -> (SwitchoverId, [State; 3]) {
     let id = freeze(&mut dc1);
 
     follow_all(&dc1, &mut dc2);

@@ -3,8 +3,10 @@
 use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
-    levels::{PAUSED_PROMOTION, PROMOTION_LIMITS, SWITCHOVER},
+    id::Revision,
+    levels::{PAUSED_PROMOTION, PRIMARY_HISTORY, PROMOTION_LIMITS, SWITCHOVER},
     recovery::{
+        command::RecoveryCommand,
         promotion::PromotionLimit,
         switchover::{SwitchoverCommand, SwitchoverPhase},
         takeover::RootKeyLocation,
@@ -13,7 +15,7 @@ use carrack_authority::{
 };
 
 use super::Chooser;
-use crate::scenario::datacenter_info;
+use crate::{scenario::datacenter_info, world::digest};
 
 impl Chooser<'_> {
     pub(super) fn takeover_command(&mut self, state: &State, peer: &State) -> Command {
@@ -33,7 +35,34 @@ impl Chooser<'_> {
             6 => self.reattachment(peer),
             7..9 if state.cluster().supports(PROMOTION_LIMITS) => self.promotion_limit(state, peer),
             9..11 if state.cluster().supports(SWITCHOVER) => self.switchover_step(state, peer).into(),
+            11..14 if state.cluster().supports(PRIMARY_HISTORY) => self.recovery_command(state, peer).into(),
             _ => self.reunification(state, peer),
+        }
+    }
+
+    fn recovery_command(&mut self, state: &State, peer: &State) -> RecoveryCommand {
+        let primary = peer.own_datacenter().unwrap();
+        let history = peer.recovery().history().clone();
+        let own_primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
+        let former = own_primary.map_or(primary.cluster, |former| former.cluster);
+        let switchover = state.recovery().switchover().or(peer.recovery().switchover());
+
+        match (self.below(10), switchover.map(|switchover| switchover.id.clone())) {
+            (0, _) => RecoveryCommand::Follow { former, primary, history, is_former_member: self.once_in(2) },
+            (1, _) => RecoveryCommand::StepDown { primary },
+            (2, _) => {
+                let root_key = self.once_in(2).then(|| (self.any_root(state, Ca::Mesh), self.sealed(state)));
+                RecoveryCommand::PromoteMutual { root_key, history, pauses_before_activation: self.once_in(2) }
+            }
+            (3, _) => RecoveryCommand::PrepareResync { primary: former, inheritance: peer.inheritance() },
+            (4, _) => self.of(&[RecoveryCommand::DismissLostChanges, RecoveryCommand::SpendToken(digest("spent"))]),
+            (5, Some(id)) => RecoveryCommand::DeclineSwitchover(id),
+            (6, Some(id)) => RecoveryCommand::CancelSwitchover(id),
+            (7, Some(id)) => {
+                let keys = vec![(self.any_root(state, Ca::Mesh), RootKeyLocation::Sealed(self.sealed(state)))];
+                RecoveryCommand::PromoteTarget { id, providers: Vec::new(), keys }
+            }
+            _ => RecoveryCommand::RecordRollback { last_index: Revision(state.index()) },
         }
     }
 

@@ -1,0 +1,193 @@
+//! The history of primaries decides which of two claims wins, and the target's log ends a switchover.
+
+use carrack_authority::{
+    Command, State,
+    federation::AdmitDatacenter,
+    id::NodeId,
+    issuance::trust::JwtKey,
+    key::{KeyKind, PublicKey},
+    recovery::{
+        command::RecoveryCommand,
+        history::PrimaryHistory,
+        promotion::{ClaimRefusal, ClaimVerdict, PromotionLimit},
+        switchover::{SwitchoverCommand, SwitchoverId},
+        takeover::{HandbackPart, RootKeyLocation},
+    },
+};
+
+use crate::{
+    federation::{federation_token, follow_all},
+    rollbacks::{declare_rollback, hand_back, lost_changes, put_policy, synchronized},
+    rotations::done,
+    scenario::{datacenter_info, federation_at},
+    switchover::{fence_for_dc2, outcome_of},
+    world::*,
+};
+
+fn verdict(receiver: &State, claimant: &State, is_promotion: bool) -> ClaimVerdict {
+    receiver.judge_claim(&claimant.own_datacenter().unwrap(), claimant.recovery().history(), is_promotion)
+}
+
+fn promoted(state: &State) -> State {
+    let mut state = state.clone();
+    done(&mut state, Command::Promote { root_key: None });
+    state
+}
+
+fn promotion_with_key(id: &SwitchoverId, target: &State) -> RecoveryCommand {
+    let root = target.roots().mesh().active().unwrap().material.id;
+    let keys = vec![(root, RootKeyLocation::Sealed(sealed(&[(1, "a")])))];
+    RecoveryCommand::PromoteTarget { id: id.clone(), providers: Vec::new(), keys }
+}
+
+/// Moves the primary role from dc1 to dc2.
+fn switched_over(federation: [State; 3]) -> [State; 3] {
+    let (id, [mut dc1, mut dc2, mut dc3]) = fence_for_dc2(federation);
+    let promotion = promotion_with_key(&id, &dc2);
+    done(&mut dc2, promotion.into());
+    done(&mut dc2, SwitchoverCommand::Confirm(id.clone()).into());
+
+    for secondary in [&mut dc1, &mut dc3] {
+        done(secondary, SwitchoverCommand::Reattach { id: id.clone(), primary: dc2.own_datacenter().unwrap() }.into());
+        hand_back(secondary, &mut dc2);
+    }
+    [dc1, dc2, dc3]
+}
+
+/// Reattaches `joiner` to `primary` with a token.
+fn reattach(joiner: &mut State, primary: &mut State) {
+    let facts = datacenter_info(joiner);
+    let token = carrack_authority::federation::FederationToken {
+        secret: digest("reattachment"),
+        ..federation_token(facts.name.as_str())
+    };
+    done(primary, Command::CreateFederationToken(token.clone()));
+
+    done(joiner, RecoveryCommand::StepDown { primary: primary.own_datacenter().unwrap() }.into());
+    done(primary, Command::ReattachDatacenter(Box::new(AdmitDatacenter { secret: token.secret, facts })));
+    hand_back(joiner, primary);
+}
+
+#[test]
+fn the_history_starts_only_when_every_datacenter_has_level_6() {
+    assert!(federation_at(5)[0].recovery().history().is_empty());
+
+    let [dc1, dc2, _] = synchronized();
+    assert_eq!(dc1.recovery().history().epochs.len(), 1);
+    assert_eq!(dc2.recovery().history(), dc1.recovery().history());
+}
+
+#[test]
+fn a_primary_that_missed_a_switchover_is_fenced_and_reattaches_without_a_removal() {
+    let federation = synchronized();
+    let mut stale = federation[0].clone();
+    let [_, mut dc2, dc3] = switched_over(federation);
+    assert_eq!(lost_changes(&dc3), [""; 0]);
+
+    declare_rollback(&mut stale);
+    assert_eq!(verdict(&stale, &dc2, false), ClaimVerdict::Accepted);
+    assert_eq!(verdict(&dc2, &stale, true), ClaimVerdict::Outdated);
+
+    let mut with_write = stale.clone();
+    done(&mut with_write, put_policy(2));
+    done(&mut dc2, put_policy(3));
+
+    reattach(&mut stale, &mut dc2.clone());
+    assert_eq!(lost_changes(&stale), [""; 0]);
+
+    reattach(&mut with_write, &mut dc2);
+    assert_eq!(lost_changes(&with_write), [format!("the creation of the policy `{}`", policy(7002).name)]);
+}
+
+#[test]
+fn two_promotions_conflict_but_each_fences_the_primary_that_it_replaced() {
+    let [dc1, dc2, dc3] = synchronized();
+    let [dc2, dc3] = [promoted(&dc2), promoted(&dc3)];
+
+    assert_eq!([verdict(&dc2, &dc3, false), verdict(&dc3, &dc2, false)], [ClaimVerdict::Conflicting; 2]);
+    assert_eq!([verdict(&dc1, &dc2, true), verdict(&dc1, &dc3, true)], [ClaimVerdict::Accepted; 2]);
+
+    let claimant = dc2.own_datacenter().unwrap();
+    assert_eq!(dc1.judge_claim(&claimant, &PrimaryHistory::default(), true), ClaimVerdict::Accepted);
+    assert_eq!(dc1.judge_claim(&claimant, dc3.recovery().history(), false), ClaimVerdict::Conflicting);
+}
+
+#[test]
+fn an_overruled_promotion_cannot_fence_again() {
+    let [mut dc1, dc2, _] = synchronized();
+    let backup = promoted(&dc2);
+
+    done(&mut dc1, Command::RemoveDatacenter { name: name("dc2") });
+    reattach(&mut backup.clone(), &mut dc1);
+    assert_eq!(verdict(&dc1, &backup, true), ClaimVerdict::Outdated);
+}
+
+#[test]
+fn a_forbidden_secondary_can_neither_fence_nor_extend_the_history() {
+    let [mut dc1, dc2, dc3] = synchronized();
+    done(&mut dc1, Command::LimitPromotion(PromotionLimit::Forbid(name("dc3"))));
+    assert_eq!(verdict(&dc1, &promoted(&dc3), true), ClaimVerdict::Refused(ClaimRefusal::Forbidden));
+
+    let mut later = dc1.clone();
+    done(&mut later, Command::RemoveDatacenter { name: name("dc2") });
+    reattach(&mut promoted(&dc2), &mut later);
+    declare_rollback(&mut dc1);
+
+    for (sender, is_adopted) in [(&dc3, false), (&dc2, true)] {
+        let sender = datacenter_info(sender);
+        let part = HandbackPart::History(later.recovery().history().clone());
+        done(&mut dc1, Command::MergeHandback { datacenter: sender.name, cluster: sender.cluster, part });
+        assert_eq!(dc1.recovery().history() == later.recovery().history(), is_adopted);
+    }
+}
+
+#[test]
+fn one_of_two_mutual_secondaries_is_promoted_and_keeps_the_other() {
+    let federation = synchronized();
+    let mut rolled_back = federation[1].clone();
+    let [mut dc1, mut dc2, _] = switched_over(federation);
+    done(&mut dc2, put_policy(2));
+    follow_all(&dc2, &mut dc1);
+
+    let history = dc1.recovery().history().clone();
+    let promotion = RecoveryCommand::PromoteMutual { root_key: None, history, pauses_before_activation: true };
+    done(&mut rolled_back, promotion.into());
+    assert!(rolled_back.recovery().history().extends(dc2.recovery().history()));
+
+    hand_back(&mut dc1, &mut rolled_back);
+    assert_eq!(lost_changes(&dc1), [format!("the creation of the policy `{}`", policy(7002).name)]);
+}
+
+#[test]
+fn a_switchover_is_either_promoted_or_declined() {
+    let (id, [mut dc1, dc2, _]) = fence_for_dc2(synchronized());
+    let decline = RecoveryCommand::DeclineSwitchover(id.clone());
+
+    let mut target = dc2.clone();
+    done(&mut target, promotion_with_key(&id, &dc2).into());
+    assert!(!target.roots().mesh().active().unwrap().material.is_key_lost());
+    assert_eq!(outcome_of(&target, decline.clone()), "invalid");
+
+    let mut target = dc2.clone();
+    done(&mut target, decline.into());
+    let target = State::from_records(target.to_records()).unwrap();
+    assert_eq!(outcome_of(&target, SwitchoverCommand::Verify(id.clone())), "invalid");
+    assert_eq!(outcome_of(&target, promotion_with_key(&id, &dc2)), "invalid");
+
+    let without_key = RecoveryCommand::PromoteTarget { id: id.clone(), providers: Vec::new(), keys: Vec::new() };
+    assert_eq!(outcome_of(&dc2, without_key), "invalid");
+
+    done(&mut dc1, RecoveryCommand::CancelSwitchover(id).into());
+    assert!(dc1.cluster().acts_as_primary());
+    assert_eq!(outcome_of(&dc1, put_policy(2)), "done");
+}
+
+#[test]
+fn a_promotion_confirms_the_jwt_keys_that_the_datacenter_has() {
+    let [mut dc1, dc2, dc3] = synchronized();
+    let public_key = PublicKey { kind: KeyKind::EcP256, id: key_id("jwt"), spki: der("jwt") };
+    done(&mut dc1, Command::PublishJwtKey(Box::new(JwtKey::new(name("dc1"), NodeId(1), public_key))));
+
+    let [_, dc2, _] = switched_over([dc1, dc2, dc3]);
+    assert_eq!(dc2.issuance().jwt_key(&key_id("jwt")).unwrap().unconfirmed, [name("dc3")].into());
+}
