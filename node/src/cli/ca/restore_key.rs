@@ -78,6 +78,16 @@ impl RestoreKeyArguments {
     }
 }
 
+/// Restores every lost key that the backup itself contains.
+pub(in crate::cli) async fn restore_built_in(client: &Client, backup: &UnlockedBackup) -> Result<(), CliError> {
+    for id in roots_without_key(client).await? {
+        if let Some(body) = request(backup, &id).filter(|body| body.private_key.is_some()) {
+            client.send(endpoints::RESTORE_ROOT_KEY.with_body(&body)).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn roots_without_key(client: &Client) -> Result<Vec<String>, CliError> {
     let status = client.send(endpoints::READ_CA_STATUS.request()).await?.value;
     Ok(status.roots.into_iter().filter(|root| root.provider == LOST_PROVIDER).map(|root| root.id).collect())

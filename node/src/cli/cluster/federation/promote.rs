@@ -96,6 +96,12 @@ impl PromoteArguments {
             let has_root_key = self.plan && restore_key::request(backup, &response.root_id).is_some();
             response.value.has_root_key |= has_root_key;
 
+            // A secondary may know of an activation that this datacenter has missed. That root's key must be here
+            // before the secondary follows, or the root is replaced.
+            if !self.plan && !response.reattach.is_empty() {
+                restore_key::restore_built_in(client, backup).await?;
+            }
+
             if is_from_former_primary(backup) {
                 self.copy_auth_methods(client, backup, output).await?;
             }
