@@ -108,6 +108,7 @@ pub fn superseded_problem(state: &State, promoted: &Name) -> String {
          primary. If no operator promoted `{promoted}` or switched over to it, treat it as compromised, and run `carrack \
          federation remove {promoted}` here. Otherwise run `carrack federation token --datacenter {own}` in the \
          primary, and restart one server here with `--join-primary TOKEN` (docs/runbooks/reattach.md). Do not wipe \
-         these servers first: they may have revocations that only a reattachment passes on"
+         these servers first: they may have revocations that only a reattachment passes on. But if `{own}` has already \
+         reattached with other servers, these are a stale copy: stop them, and delete their data directories"
     )
 }

@@ -4,6 +4,7 @@ use carrack_authority::{
     State,
     plan::waits::{Presence, WaitKind, Waits},
     recovery::{
+        history::EpochCause,
         switchover::SwitchoverPhase,
         takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
     },
@@ -140,8 +141,28 @@ fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
              it. In the primary, run `carrack ca rotate` if one of these roots is active, and then `carrack ca revoke \
              --root` for each. If the lost servers' disks are destroyed, or every server has reattached, run \
              `carrack ca dismiss-lost-servers` instead. Before you revoke a root, renew the certificates that no agent \
-             manages (docs/runbooks/retire-lost-servers.md)",
-            roots.join(", ")
+             manages (docs/runbooks/retire-lost-servers.md){}",
+            roots.join(", "),
+            earlier_losses(state, takeover).unwrap_or_default()
         )
     })
+}
+
+/// Names the primaries that other datacenters replaced, because their takeovers were lost with those datacenters.
+fn earlier_losses(state: &State, takeover: &Takeover) -> Option<String> {
+    let LostServers::Primary(_, latest) = takeover.lost else { return None };
+    let own = state.cluster().identity()?.id;
+    let is_lost = |cluster| {
+        cluster != latest && cluster != own && state.federation().datacenters().all(|other| other.cluster != cluster)
+    };
+
+    let handovers = state.recovery().history().epochs.windows(2);
+    let promotions = handovers.filter(|pair| pair[1].cause == EpochCause::Promotion && pair[1].cluster != own);
+    let replaced = promotions.map(|pair| &pair[0]).filter(|epoch| is_lost(epoch.cluster));
+
+    let names = Vec::from_iter(replaced.map(|epoch| format!("`{}`", epoch.primary)));
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!(". Unless you have retired them, the same applies to the servers of {}", names.join(", ")))
 }
