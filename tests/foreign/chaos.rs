@@ -5,6 +5,7 @@
 //! The test reruns itself in a new network namespace, so its firewall rules affect nothing else. It needs root.
 
 mod faults;
+mod procedures;
 mod programs;
 mod workloads;
 

@@ -84,3 +84,14 @@ pub fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &
     audit::one(cluster, &["--action", "cluster.recover"]);
     lost
 }
+
+/// Follows docs/runbooks/lost-quorum.md: destroys every server but `survivor`, and starts that one alone.
+#[track_caller]
+pub fn go_on_alone(cluster: &mut Cluster, survivor: &str) {
+    cluster.kill_all();
+    cluster.servers.retain(|server| server.name == survivor);
+
+    let server = cluster.server(survivor);
+    fs::write(server.data_directory().join("go-on-alone"), "").expect("failed to write the file");
+    server.start(Start::Again);
+}

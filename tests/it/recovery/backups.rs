@@ -6,6 +6,7 @@ mod promote;
 mod recover;
 mod refused_promotions;
 mod schedule;
+mod sequences;
 mod switchover;
 mod withdrawals;
 

@@ -328,12 +328,12 @@ fn a_second_promotion_is_refused_or_reported() {
     dc3.carrack(&["acl", "token", "delete", text(&token["AccessorID"])]).expect_output();
     dc2.servers[0].start(Start::Again);
     for cluster in [&dc2, &dc3] {
-        wait_for_problems(cluster, |problems| problems.contains("was promoted too"));
+        wait_for_problems(cluster, |problems| problems.contains("acts as the primary too"));
     }
 
     reattach(&mut dc3, "dc3", &dc2);
     for cluster in [&dc2, &dc3] {
-        wait_for_problems(cluster, |problems| !problems.contains("was promoted too"));
+        wait_for_problems(cluster, |problems| !problems.contains("acts as the primary too"));
         wait_for_token(cluster, &token, false);
     }
 }

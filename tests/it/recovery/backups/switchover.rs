@@ -20,7 +20,7 @@ use super::{new_leaf, run_json, wait_for_token};
 
 const PRIMARY_STEP: &str = "/v1/carrack/switchover/primary";
 
-fn switch_over(operator: &Operator, cluster: &Cluster, to: &str, flags: &[&str]) -> CommandResult {
+pub(super) fn switch_over(operator: &Operator, cluster: &Cluster, to: &str, flags: &[&str]) -> CommandResult {
     let key = operator.path("recovery.key");
     let arguments = [&["federation", "switchover", "--to", to, "--recovery-key", &key], flags].concat();
 
@@ -134,29 +134,64 @@ fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
     dc2.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
 }
 
-#[test]
-fn a_fenced_primary_resumes_only_after_its_target_has_stopped() {
-    let operator = Operator::new();
-    let dc1 = operator.form(1);
-    let mut dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
+/// Performs the steps of a switchover to dc2 up to the fencing, as an interrupted command does.
+fn fence(operator: &Operator, dc1: &Cluster, dc2: &Cluster, root_key: &str) {
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
-    assert_eq!(switch_over(&operator, &dc1, "dc1", &[]).code, Some(2));
 
-    let root_keys = json!([{ "RootID": roots::ids(&dc1)[0], "PrivateKey": export_root_key(&operator, &dc1) }]);
+    let root_keys = json!([{ "RootID": roots::ids(dc1)[0], "PrivateKey": root_key }]);
     put(&dc1.client(), PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
     put(&dc2.client(), "/v1/carrack/switchover/target", &json!({ "Step": "verify", "RootKeys": root_keys }));
     wait::until("dc1 to be fenced", || {
         let response = dc1.client().send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));
         wait::holds(response.as_ref().is_ok_and(|response| response.status == 200), || format!("{response:?}"))
     });
+}
 
-    expect_failure(&dc1.carrack(&["federation", "switchover", "--abandon"]), "already fenced");
+#[test]
+fn a_fenced_primary_stays_fenced_while_its_target_is_unreachable() {
+    let operator = Operator::new();
+    let dc1 = operator.form(1);
+    let mut dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
+    assert_eq!(switch_over(&operator, &dc1, "dc1", &[]).code, Some(2));
+    fence(&operator, &dc1, &dc2, &export_root_key(&operator, &dc1));
+
     expect_failure(&dc1.carrack(&["ca", "unhalt"]), "a switchover has fenced");
     expect_failure(&dc1.carrack(&["federation", "remove", "dc2"]), "stop its servers first");
-
     dc2.kill_all();
+
+    let refused = dc1.carrack(&["leaf", "get", "web", "--out", &operator.path("web")]);
+    expect_failure(&refused, "the primary role has moved to `dc2`");
+    assert!(!refused.errors.contains("unhalt"), "{refused:?}");
+
+    expect_failure(&dc1.carrack(&["federation", "switchover", "--abandon"]), "already fenced");
     dc1.carrack(&["federation", "remove", "dc2"]).expect_output();
     new_leaf(&dc1.client(), "after-the-removal");
+}
+
+#[test]
+fn a_fenced_primary_resumes_after_an_abandonment_or_a_halt() {
+    let operator = Operator::new();
+    let dc1 = operator.form(1);
+    let dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
+    let root_key = export_root_key(&operator, &dc1);
+
+    fence(&operator, &dc1, &dc2, &root_key);
+    dc2.carrack(&["federation", "switchover", "--abandon"]).expect_output();
+    new_leaf(&dc1.client(), "after-the-abandonment");
+
+    for is_fenced in [true, false] {
+        if is_fenced {
+            fence(&operator, &dc1, &dc2, &root_key);
+        } else {
+            put(&dc1.client(), PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
+        }
+
+        dc1.carrack(&["ca", "halt"]).expect_output();
+        wait_for_problems(&dc2, |problems| problems.contains("issuing is halted"));
+        dc1.carrack(&["ca", "unhalt"]).expect_output();
+    }
+
+    switch_over(&operator, &dc2, "dc2", &[]).expect_output();
 }
 
 fn export_root_key(operator: &Operator, primary: &Cluster) -> String {
