@@ -352,8 +352,16 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "An agent knows that a root or an issuer was revoked, but the datacenter has returned to an older state."
+          summary: "An agent or a secondary knows of a revocation or a token deletion that its servers or its primary have lost."
           runbook_url: docs/operations/troubleshooting.md#revocation_lost
+      - alert: CarrackChangesLost
+        expr: max without (instance, pod) (carrack_problems{code="changes_lost"}) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A datacenter had changes that its primary lacked after a recovery, and has overwritten them."
+          runbook_url: docs/operations/troubleshooting.md#changes_lost
       - alert: CarrackNoManagementToken
         expr: max without (instance, pod) (carrack_problems{code="no_management_token"}) > 0
         for: 0s
@@ -376,7 +384,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Two datacenters were promoted, so neither receives the other's revocations and token deletions."
+          summary: "Two datacenters act as the primary, so neither receives the other's revocations and token deletions."
           runbook_url: docs/operations/troubleshooting.md#second_primary
       - alert: CarrackPromotionRefused
         expr: max without (instance, pod) (carrack_problems{code="promotion_refused"}) > 0
