@@ -249,13 +249,14 @@ impl Client {
 }
 
 /// Returns the current server CA bundle if the client's original `server-ca.pem` is outdated. That file stays valid for
-/// two replacements of the server CA (docs/operations/rotation.md), but not for a third.
+/// two replacements of the server CA (docs/operations/rotation.md), but not for a third. In a composed run, a datacenter
+/// can return to any earlier server CA, so the operator always copies the file from the server.
 fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
     const REPLACEMENTS_MAX: u64 = 2;
 
     let applied = shared.servers.get(host)?.context()?.replica.state();
     let roots = applied.state.roots().server();
-    let is_outdated = roots.activation() > 1 + REPLACEMENTS_MAX;
+    let is_outdated = roots.activation() > 1 + REPLACEMENTS_MAX || shared.scenario.is_composed();
     is_outdated.then(|| pem::encode_certificates(roots.bundle().iter().map(|root| &root.material.certificate)))
 }
 

@@ -281,6 +281,16 @@ coverage_points! {
     RotatedAfterPodsEnded = "a rotation ignored the pods that had ended",
     /// Each server, including a new one, refused every insufficient credential and finished another server's sign-in.
     EveryServerFinishedSignIn = "every server finished an OIDC sign-in",
+    /// A server that had been down during a promotion or a switchover continued alone.
+    SurvivorMissedRoleChange = "a server that had missed a change of roles went on alone",
+    /// A datacenter was restored from file-level copies or from a backup that predate a promotion or a switchover.
+    RestoredBeforeRoleChange = "a datacenter was restored to before a change of roles",
+    /// A datacenter lost a withdrawal in a rollback, and another datacenter still had it.
+    WithdrawalRolledBack = "a rollback lost a withdrawal that another datacenter had",
+    /// The operator stopped a switchover between two steps.
+    SwitchoverInterrupted = "a switchover was interrupted",
+    /// A lying secondary fenced its primary.
+    ForgedClaimFenced = "a forged claim fenced the primary",
 }
 
 /// The coverage points that a simulation run has reached.

@@ -2,6 +2,7 @@
 //! number of faults.
 
 pub mod absences;
+pub mod composed;
 mod discovery;
 mod pod_agents;
 mod proxies;
@@ -16,7 +17,7 @@ use carrack_base::config::{RaftSettings, duration, key};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-use self::absences::TrustChange;
+use self::{absences::TrustChange, composed::Composition};
 use crate::{
     faults::{PlannedFault, plan},
     random::{Seed, Stream},
@@ -108,6 +109,10 @@ pub struct Scenario {
     /// The change that the operator makes while parties are absent, instead of running the usual workloads.
     #[serde(default)]
     pub trust_change: Option<TrustChange>,
+    /// The special datacenters of a run in which the operator combines recovery procedures, instead of running the
+    /// usual workloads.
+    #[serde(default)]
+    pub composition: Option<Composition>,
     /// Whether a verifier on each agent's host subscribes to CRLs. Older scenario files omit this field.
     #[serde(default)]
     pub has_crl_subscribers: bool,
@@ -202,6 +207,7 @@ impl Scenario {
             has_pod_agents: false,
             has_sign_ins: false,
             trust_change: None,
+            composition: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
             has_delta_stress: seed % takeover::SEEDS_PER_BLOCK >= DELTA_STRESS_FROM && seed % DELTA_STRESS_EVERY == 3,
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
@@ -215,6 +221,9 @@ impl Scenario {
 
         if takeover::is_takeover_seed(seed) || scenario.has_switchover() {
             return scenario.with_takeover();
+        }
+        if composed::SEEDS.contains(&seed) {
+            return scenario.with_composition();
         }
         if proxies::is_proxy_seed(seed) {
             return scenario.with_proxies();
@@ -279,7 +288,7 @@ impl Scenario {
 
     /// Returns whether the takeover invariants are checked instead of those of Raft and the state machine.
     pub const fn replaces_invariants(&self) -> bool {
-        self.has_takeover || self.has_proxies || self.has_absences()
+        self.has_takeover || self.has_proxies || self.has_absences() || self.is_composed()
     }
 
     /// Returns whether file-based programs run while agents and datacenters are absent.

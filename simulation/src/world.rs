@@ -46,7 +46,7 @@ use crate::{
         takeover::TakeoverInvariants,
     },
     random::{Seed, Stream},
-    scenario::Scenario,
+    scenario::{Scenario, composed},
     trace::{EventDetail, Kind, ProcessLifecycle, TraceRetention},
     workloads,
 };
@@ -467,6 +467,9 @@ fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc
         if scenario.is_upgraded() {
             server.install(levels::FIRST);
         }
+        if scenario.composition.is_some_and(|composition| composition.older == Some(datacenter)) {
+            server.install(composed::OLDER_LEVEL);
+        }
         (host, Arc::new(server))
     });
     servers.collect()
@@ -495,7 +498,7 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
         ("advertise.address", host.to_owned()),
     ]);
 
-    if scenario.has_takeover || scenario.has_absences() {
+    if scenario.has_takeover || scenario.has_absences() || scenario.is_composed() {
         flags.remove("without_recovery");
         flags.insert("recovery_recipient", scenario.recovery_key().recipient().to_string());
     }

@@ -17,7 +17,7 @@ use super::{
     summary::Summary,
 };
 use crate::{
-    scenario::takeover::SEEDS_PER_BLOCK,
+    scenario::{composed, takeover::SEEDS_PER_BLOCK},
     world::{Report, shared::Violation},
 };
 
@@ -85,6 +85,15 @@ pub(super) struct RunArgs {
         ]
     )]
     sign_ins: bool,
+    /// Choose a random range of seeds in which the operator combines switchovers, promotions and rollbacks
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "from", "regressions", "takeovers", "proxies", "absences", "switchovers", "discovery", "pod_agents",
+            "sign_ins",
+        ]
+    )]
+    composed: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -126,6 +135,8 @@ impl RunArgs {
             None if self.discovery => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 5 * SEEDS_PER_BLOCK,
             None if self.pod_agents => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 6 * SEEDS_PER_BLOCK,
             None if self.sign_ins => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 7 * SEEDS_PER_BLOCK,
+            // The range starts in the first half of the only block, so that it also ends in that block.
+            None if self.composed => composed::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));

@@ -133,7 +133,13 @@ impl TakeoverInvariants {
             drop(disk.journal());
         }
 
-        for observation in shared.take_observations() {
+        let observations = shared.take_observations();
+        // A composed run rolls datacenters back in ways that this model does not follow. Its script checks the API.
+        if shared.scenario.is_composed() {
+            return;
+        }
+
+        for observation in observations {
             let Observation::Applied(applied) = observation else { continue };
             let server = &shared.servers[&*applied.host];
             let is_new = shared

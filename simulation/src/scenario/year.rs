@@ -66,6 +66,7 @@ impl Scenario {
             has_pod_agents: false,
             has_sign_ins: false,
             trust_change: None,
+            composition: None,
             has_crl_subscribers: false,
             has_delta_stress: false,
             has_key_encryption: false,

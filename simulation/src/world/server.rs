@@ -392,7 +392,8 @@ impl Server {
         };
 
         let how = match &start {
-            StartMode::Restart | StartMode::Restored => "restart",
+            StartMode::Restart => "restart",
+            StartMode::Restored => "all restored",
             StartMode::Bootstrap => "bootstrap",
             StartMode::BootstrapSecondary(_) => "bootstrap as a secondary",
             StartMode::Reattach(_) => "reattach",
@@ -431,6 +432,7 @@ impl Server {
             process.stop = Some(stop);
             process.work = Some(work);
             process.phase = Phase::Running;
+            process.takeover.is_all_restored = false;
             // A server bootstraps only once. If its disk is empty later, it has lost its data and must not bootstrap
             // again.
             process.first_start = process.first_start.take().filter(|start| matches!(start, FirstStart::Join(_)));

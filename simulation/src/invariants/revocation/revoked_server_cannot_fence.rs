@@ -9,23 +9,18 @@ use futures::FutureExt;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use crate::{
-    client::channel,
-    trace::Kind,
-    workloads::RESPONSE_TIMEOUT,
-    world::{PRIMARY, shared::RunContext},
-};
+use crate::{client::channel, trace::Kind, workloads::RESPONSE_TIMEOUT, world::shared::RunContext};
 
 const NAME: &str = "revoked_server_cannot_fence";
 const WAN_PORT: u16 = 8302;
 
 /// The attacker's connection to the primary, with the key of a secondary's server. The attacker opens it before the
 /// revocation, because TLS rejects that server as soon as its datacenter has removed it.
-pub(crate) struct StolenConnection(Channel);
+pub(crate) struct StolenConnection(pub(crate) Channel);
 
 impl StolenConnection {
-    pub(crate) async fn open(shared: &RunContext, server: Arc<ServerContext>) -> Result<Self, String> {
-        let leader = shared.oldest_leader(PRIMARY).ok_or("the primary has no leader")?;
+    pub(crate) async fn open(shared: &RunContext, server: Arc<ServerContext>, primary: usize) -> Result<Self, String> {
+        let leader = shared.oldest_leader(primary).ok_or("the primary has no leader")?;
         let dial = move || {
             let dialer = server.cluster.peer_discovery.dialer.clone();
             let address = format!("{leader}:{WAN_PORT}");

@@ -3,11 +3,12 @@
 //! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies, and
 //! `absences` has the one for runs with absent parties. `switchovers` moves the primary role while servers crash.
 //! `discovery` deploys services that find each other in the catalog, and `pod_agents` starts and ends pods.
-//! `sign_ins` signs people in through an OpenID provider.
+//! `sign_ins` signs people in through an OpenID provider. `composed` combines the recovery procedures.
 
 mod absences;
 mod changes;
 mod checks;
+mod composed;
 mod disasters;
 mod discovery;
 mod meshes;
@@ -88,6 +89,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
 
     let result = if let Some(change) = shared.scenario.trust_change {
         operator.run_with_absences(change).await
+    } else if let Some(composition) = shared.scenario.composition {
+        operator.run_composed(composition).await
     } else if shared.scenario.has_switchover() {
         operator.run_with_switchovers().await
     } else if shared.scenario.has_discovery {

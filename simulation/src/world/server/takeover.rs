@@ -2,14 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_base::config::{Config, HostPort};
+use carrack_base::{
+    config::{Config, HostPort},
+    data_directory::SINGLE_SERVER_RECOVERY_FILE,
+};
 use carrack_ports::error_chain::format_chain;
 use carrack_server::{ServerPorts, backup::recover::UnlockedBackup, enroll::federation_token::FederationTokenText};
 use carrack_startup::{RecoverOptions, StartMode, advertised_addresses, recover};
 use tokio::time::sleep;
 
 use super::{FirstStart, Phase, Server};
-use crate::{crypto::failing::INJECTED_FAILURE, trace::Kind, world::shared::RunContext};
+use crate::{crypto::failing::INJECTED_FAILURE, disk::DiskImage, trace::Kind, world::shared::RunContext};
 
 /// The operator's additions to a server's command line. A supervisor passes them on every start.
 #[derive(Default)]
@@ -18,6 +21,8 @@ pub(super) struct Arguments {
     backup: Option<Arc<UnlockedBackup>>,
     join_primary: Option<FederationTokenText>,
     server_addresses: Vec<HostPort>,
+    /// `--all-restored`, which the operator removes once the server has started with it.
+    pub(super) is_all_restored: bool,
 }
 
 impl Server {
@@ -33,6 +38,18 @@ impl Server {
         process.first_start = None;
         process.takeover.backup = Some(backup);
         process.takeover.join_primary = None;
+        process.takeover.is_all_restored = false;
+    }
+
+    /// Replaces the data directory of the stopped server with a file-level copy, and adds `--all-restored`.
+    pub fn restore_copy(&self, copy: &DiskImage) {
+        self.disk.restore(copy);
+        self.process().takeover.is_all_restored = true;
+    }
+
+    /// Creates the file `go-on-alone` in the data directory of the stopped server.
+    pub fn will_go_on_alone(&self) -> std::io::Result<()> {
+        self.disk.files("root").replace(SINGLE_SERVER_RECOVERY_FILE, &[])
     }
 
     /// Returns whether the recovery that [`Self::will_recover`] requested has yet to finish.
@@ -60,6 +77,10 @@ impl Server {
         let mut config = self.config.clone();
         let process = self.process();
         config.server_addresses.extend(process.takeover.server_addresses.iter().cloned());
+
+        if process.takeover.is_all_restored {
+            return (config, StartMode::Restored);
+        }
         (config, process.takeover.join_primary.clone().map_or(StartMode::Restart, StartMode::Reattach))
     }
 

@@ -185,18 +185,22 @@ impl ScriptedOperator {
 
         let deadline = Instant::now() + STEP_TIMEOUT;
         let archive = self.operator.retry_until_success(datacenter, deadline, "GET", "/v1/snapshot", None).await?.body;
+        self.store_backup(datacenter, &archive).map(drop)
+    }
 
+    /// Unlocks a datacenter's backup with the recovery key, and adds it to `backups`.
+    pub(super) fn store_backup(&mut self, datacenter: usize, archive: &[u8]) -> Outcome<Arc<UnlockedBackup>> {
         let unlock = || {
-            let backup = Backup::verify(&archive)?;
+            let backup = Backup::verify(archive)?;
             let key = self.shared.scenario.recovery_key();
             let state = backup.state()?;
             let secrets = secrets::recover((&backup, &state), &[key], &AgeSealer, &AwsLcKeyFactory);
             secrets.map(|secrets| UnlockedBackup { head: backup.head, state, secrets })
         };
-        let backup = unlock().map_err(|error| format!("a backup cannot be opened: {error}"))?;
+        let backup = Arc::new(unlock().map_err(|error| format!("a backup cannot be opened: {error}"))?);
 
         self.note(format!("backs up {} at index {}", datacenter_name(datacenter), backup.head.index));
-        self.backups.entry(datacenter).or_default().push(Arc::new(backup));
-        Ok(())
+        self.backups.entry(datacenter).or_default().push(backup.clone());
+        Ok(backup)
     }
 }

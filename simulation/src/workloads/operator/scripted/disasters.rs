@@ -20,9 +20,9 @@ use crate::{
     },
 };
 
-const PROMOTION: &str = "/v1/carrack/promotion";
+pub(super) const PROMOTION: &str = "/v1/carrack/promotion";
 /// After this long without a fault, every datacenter has a leader and its connections work.
-const CALM_AFTER: Duration = Duration::from_secs(20);
+pub(super) const CALM_AFTER: Duration = Duration::from_secs(20);
 
 impl ScriptedOperator {
     pub(super) async fn lose_datacenter(&mut self) -> Outcome {

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use carrack_server::backup::recover::UnlockedBackup;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-const STATUS_PATH: &str = "/v1/carrack/switchover";
+pub(super) const STATUS_PATH: &str = "/v1/carrack/switchover";
 const PRIMARY_PATH: &str = "/v1/carrack/switchover/primary";
 const TARGET_PATH: &str = "/v1/carrack/switchover/target";
 const ROTATION_PERIOD: &str = "2160h";
@@ -27,16 +28,29 @@ const LAG: Duration = Duration::from_secs(35);
 const CRASH_DELAY_MILLIS_MAX: u64 = 800;
 
 /// One switchover, with the writes that the old primary has acknowledged in the meantime.
-struct Attempt {
-    from: usize,
-    to: usize,
+pub(super) struct Attempt {
+    pub(super) from: usize,
+    pub(super) to: usize,
     root_keys: Vec<Value>,
     accessors: Vec<String>,
 }
 
 impl Attempt {
+    /// Prepares a switchover with the root keys that a backup of the old primary has.
+    pub(super) fn new(from: usize, to: usize, backup: &UnlockedBackup) -> Self {
+        let mut root_keys = Vec::new();
+        for root in backup.state.roots().mesh().bundle() {
+            if let Some(key) = backup.root_key(&root.material) {
+                let key = String::from_utf8_lossy(key);
+                root_keys.push(json!({"RootID": root.material.id.to_string(), "PrivateKey": key}));
+            }
+        }
+
+        Self { from, to, root_keys, accessors: Vec::new() }
+    }
+
     /// Returns the datacenter, the path and the body of the request for a step.
-    fn request(&self, step: &str) -> (usize, &'static str, Option<Value>) {
+    pub(super) fn request(&self, step: &str) -> (usize, &'static str, Option<Value>) {
         if matches!(step, "verify" | "promote") {
             (self.to, TARGET_PATH, Some(json!({"Step": step, "RootKeys": self.root_keys})))
         } else {
@@ -78,15 +92,12 @@ impl ScriptedOperator {
         self.back_up(self.primary).await?;
         let backup = self.backups[&self.primary].last().expect("the backup was not stored");
 
-        let mut root_keys = Vec::new();
-        for root in backup.state.roots().mesh().bundle() {
-            let Some(key) = backup.root_key(&root.material) else {
-                return Err(violation(format!("the primary has lost the key of root {}", root.material.id)));
-            };
-            root_keys.push(json!({"RootID": root.material.id.to_string(), "PrivateKey": String::from_utf8_lossy(key)}));
+        let roots = backup.state.roots().mesh().bundle();
+        if let Some(root) = roots.iter().find(|root| backup.root_key(&root.material).is_none()) {
+            return Err(violation(format!("the primary has lost the key of root {}", root.material.id)));
         }
 
-        Ok(Attempt { from: self.primary, to, root_keys, accessors: Vec::new() })
+        Ok(Attempt::new(self.primary, to, backup))
     }
 
     async fn begin_and_abandon(&mut self, attempt: &mut Attempt) -> Outcome {
@@ -167,7 +178,7 @@ impl ScriptedOperator {
         Ok(())
     }
 
-    fn crash_leader_soon(&mut self, datacenter: usize) {
+    pub(super) fn crash_leader_soon(&mut self, datacenter: usize) {
         let shared = self.shared.clone();
         let delay = Duration::from_millis(self.operator.random.random_range(0..CRASH_DELAY_MILLIS_MAX));
 

@@ -217,7 +217,7 @@ impl ScriptedOperator {
         }
 
         let stolen = match server.context().filter(|_| datacenter != PRIMARY) {
-            Some(context) => Some(StolenConnection::open(&self.shared, context).await?),
+            Some(context) => Some(StolenConnection::open(&self.shared, context, PRIMARY).await?),
             None => None,
         };
 

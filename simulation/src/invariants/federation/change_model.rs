@@ -1,0 +1,69 @@
+//! The global changes that a composed run's datacenters have acknowledged, and the datacenters that still have each.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A change to global data.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Change {
+    TokenDeletion { accessor: String, secret: String },
+    LeafRevocation { serial: String },
+    PolicyCreation { name: String },
+}
+
+impl Change {
+    pub(crate) const fn is_withdrawal(&self) -> bool {
+        !matches!(self, Self::PolicyCreation { .. })
+    }
+}
+
+/// Whether each change is in effect on one server. A change is absent if the server has not answered for it.
+pub(crate) type Effects = BTreeMap<Change, bool>;
+
+#[derive(Default)]
+pub(crate) struct ChangeModel {
+    /// The datacenters in which each change was seen, and which have not been rolled back to before it.
+    holders: BTreeMap<Change, BTreeSet<usize>>,
+}
+
+impl ChangeModel {
+    pub(crate) fn acknowledge(&mut self, change: Change) {
+        self.holders.entry(change).or_default();
+    }
+
+    pub(crate) fn changes(&self) -> Vec<Change> {
+        self.holders.keys().cloned().collect()
+    }
+
+    pub(crate) fn observe(&mut self, datacenter: usize, effects: &Effects) {
+        for (change, holders) in &mut self.holders {
+            if effects.get(change) == Some(&true) {
+                holders.insert(datacenter);
+            }
+        }
+    }
+
+    /// Records that a datacenter returns to a state that had these effects. A change that no datacenter is known to
+    /// have afterwards is lost, and no invariant applies to it. Returns the changes that only other datacenters kept.
+    pub(crate) fn roll_back(&mut self, datacenter: usize, restored: &Effects) -> Vec<Change> {
+        let mut kept_elsewhere = Vec::new();
+
+        self.holders.retain(|change, holders| {
+            let is_dropped = restored.get(change) != Some(&true) && holders.remove(&datacenter);
+            if is_dropped && !holders.is_empty() {
+                kept_elsewhere.push(change.clone());
+            }
+            !holders.is_empty()
+        });
+
+        kept_elsewhere
+    }
+
+    /// Returns the changes that a datacenter lacks although one has had them since its last rollback, with those
+    /// datacenters.
+    pub(crate) fn missing<'a>(
+        &'a self,
+        effects: &'a Effects,
+    ) -> impl Iterator<Item = (&'a Change, &'a BTreeSet<usize>)> {
+        self.holders.iter().filter(|(change, holders)| !holders.is_empty() && effects.get(change) == Some(&false))
+    }
+}

@@ -1,0 +1,84 @@
+//! Invariant: after a minute without faults, at most one datacenter accepts global writes, or the status reports the
+//! conflict. A report is enough only if the histories of the primaries may have diverged, a claim may be refused, or a
+//! datacenter runs an older release.
+//! Source: docs/internals/takeover.md, "Fencing".
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::role_model::{DatacenterStatus, describe};
+use crate::world::shared::Violation;
+
+pub(crate) const NAME: &str = "one_primary_or_reported";
+pub(crate) const FENCED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The problems that report a second primary.
+pub(crate) const CONFLICTS: [&str; 2] = ["second_primary", "promotion_refused"];
+
+/// Follows the operator's procedures to decide whether carrack can order any two primaries.
+pub(crate) struct HistoryModel {
+    /// The datacenters that certainly know the latest change of roles. `None` before the first change.
+    informed: Option<BTreeSet<usize>>,
+    /// The number of changes of roles so far.
+    pub(crate) epochs: usize,
+    is_ordered: bool,
+    /// Whether a server CA was replaced, so that a rolled-back datacenter may be unable to authenticate the others.
+    has_replaced_server_ca: bool,
+}
+
+impl HistoryModel {
+    pub(crate) const fn new(has_older_release: bool) -> Self {
+        Self { informed: None, epochs: 0, is_ordered: !has_older_release, has_replaced_server_ca: false }
+    }
+
+    /// Records that a datacenter may have extended its history, by a promotion, a switchover or a federation token.
+    pub(crate) fn extend(&mut self, datacenter: usize) {
+        self.is_ordered &= self.informed.as_ref().is_none_or(|informed| informed.contains(&datacenter));
+        self.informed = Some(BTreeSet::from([datacenter]));
+        self.epochs += 1;
+    }
+
+    pub(crate) fn roll_back(&mut self, datacenter: usize) {
+        if let Some(informed) = &mut self.informed {
+            informed.remove(&datacenter);
+        }
+    }
+
+    /// Records that all datacenters replicate from `primary`.
+    pub(crate) fn converge(&mut self, primary: usize, datacenters: usize) {
+        // A primary that has lost the latest change spreads an earlier history, and a backup may restore the later one.
+        if let Some(informed) = self.informed.as_mut().filter(|informed| informed.contains(&primary)) {
+            informed.extend(0..datacenters);
+        }
+    }
+
+    /// Records the revocation of a server, after which its datacenter's claims are refused until its CA is replaced.
+    pub(crate) const fn revoke_server(&mut self) {
+        self.is_ordered = false;
+        self.has_replaced_server_ca = true;
+    }
+}
+
+/// Checks the datacenters that have acknowledged a global write as primaries.
+pub(crate) fn check(history: &HistoryModel, writers: &[usize], statuses: &[DatacenterStatus]) -> Result<(), Violation> {
+    if writers.len() <= 1 {
+        return Ok(());
+    }
+
+    let violation = |reason: &str| {
+        let text = format!("{} datacenters accept global writes, {reason}: {}", writers.len(), describe(statuses));
+        Err(Violation { invariant: NAME.into(), text })
+    };
+    if history.is_ordered {
+        return violation("although one of them has succeeded the other");
+    }
+
+    // Datacenters that cannot authenticate each other can report only the missing contact.
+    let is_reported = |status: &DatacenterStatus| {
+        status.reports_any(&CONFLICTS)
+            || (history.has_replaced_server_ca && status.reports_any(&["handback_pending", "secondary_unreachable"]))
+    };
+    if !statuses.iter().any(|status| writers.contains(&status.datacenter) && is_reported(status)) {
+        return violation("and none reports it");
+    }
+    Ok(())
+}

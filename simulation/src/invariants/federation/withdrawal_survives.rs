@@ -1,0 +1,34 @@
+//! Invariant: a datacenter rejects a deleted token or a revoked leaf until its own rollback, and after the handbacks
+//! every datacenter rejects it. A withdrawal is exempt once rollbacks have removed it from every datacenter.
+//! Source: docs/internals/takeover.md, "Handback".
+
+use super::change_model::{ChangeModel, Effects};
+use crate::world::{datacenter_name, shared::Violation};
+
+const NAME: &str = "withdrawal_survives";
+
+/// Checks, at any time, that a datacenter still enforces the withdrawals that it enforced before.
+pub(crate) fn check_kept(model: &ChangeModel, datacenter: usize, effects: &Effects) -> Result<(), Violation> {
+    for (change, holders) in model.missing(effects) {
+        if change.is_withdrawal() && holders.contains(&datacenter) {
+            let text = format!("{} has undone {change:?} without a rollback of its own", datacenter_name(datacenter));
+            return Err(Violation { invariant: NAME.into(), text });
+        }
+    }
+    Ok(())
+}
+
+/// Checks, once no status reports a problem, that a datacenter enforces the withdrawals of all datacenters.
+pub(crate) fn check_returned(model: &ChangeModel, datacenter: usize, effects: &Effects) -> Result<(), Violation> {
+    let Some((change, holders)) = model.missing(effects).find(|(change, _)| change.is_withdrawal()) else {
+        return Ok(());
+    };
+
+    let holders: Vec<_> = holders.iter().copied().map(datacenter_name).collect();
+    let text = format!(
+        "no status reports a problem, but {} lacks {change:?}, which {} had",
+        datacenter_name(datacenter),
+        holders.join(" and ")
+    );
+    Err(Violation { invariant: NAME.into(), text })
+}

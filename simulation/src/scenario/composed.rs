@@ -1,0 +1,80 @@
+//! The scenario in which the operator combines switchovers, promotions and rollbacks.
+
+use std::{ops::Range, time::Duration};
+
+use carrack_authority::{id::FeatureLevel, key::KeyKind};
+use rand::RngExt;
+use serde::{Deserialize, Serialize};
+
+use super::{FederationScenario, ROOT_TTL, Scenario, takeover::SEEDS_PER_BLOCK};
+use crate::{faults::plan_for_script, random::Seed};
+
+/// The seeds of composed runs. Unlike the other kinds of scenario, they have only one block.
+pub const SEEDS: Range<u64> = 8 * SEEDS_PER_BLOCK..9 * SEEDS_PER_BLOCK;
+
+/// The newest feature level that has no history of primaries.
+pub const OLDER_LEVEL: FeatureLevel = FeatureLevel(5);
+
+/// A run lasts for minutes and is mostly idle, so its cost depends on the number of steps and heartbeats.
+const TICK: Duration = Duration::from_millis(40);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
+
+/// The datacenters of a composed run that differ from the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Composition {
+    /// The datacenter whose servers support only [`OLDER_LEVEL`].
+    pub older: Option<usize>,
+    /// The secondary whose credentials an attacker uses. The operator never makes it the primary.
+    pub liar: Option<usize>,
+}
+
+impl Scenario {
+    pub(super) fn with_composition(mut self) -> Self {
+        let random = &mut Seed(self.seed).stream("composed scenario");
+
+        // A liar needs a third datacenter that could follow it.
+        let has_liar = random.random_ratio(1, 5);
+        let datacenters = if has_liar || random.random_ratio(1, 2) { 3 } else { 2 };
+        let older = random.random_ratio(1, 6).then(|| random.random_range(0..datacenters));
+        self.composition = Some(Composition { older, liar: has_liar.then_some(datacenters - 1) });
+
+        // Only a datacenter with three servers can lose its quorum, and one such datacenter doubles the cost of a run.
+        let mut sizes = vec![1; datacenters];
+        match random.random_range(0..6) {
+            0..3 => sizes[0] = 3,
+            3 => sizes[1] = 3,
+            _ => {}
+        }
+        self.servers = sizes.remove(0);
+        self.federation = FederationScenario {
+            secondaries: sizes,
+            wan_latency: Duration::from_millis(random.random_range(5..=80)),
+            followed_records: if random.random_ratio(1, 3) { random.random_range(1..=12) } else { 0 },
+            ..FederationScenario::default()
+        };
+
+        self.tick = TICK;
+        self.raft.heartbeat_interval = HEARTBEAT_INTERVAL;
+        self.raft.election_timeout_min = HEARTBEAT_INTERVAL * 4;
+        self.raft.election_timeout_max = HEARTBEAT_INTERVAL * 8;
+        self.ca.root_ttl = ROOT_TTL;
+        self.ca.key_kind = KeyKind::Ed25519;
+        self.ca.csr_max_per_second = 0;
+        self.clients = 0;
+        self.identities = 0;
+        self.has_crl_subscribers = false;
+        self.has_key_encryption = false;
+
+        if random.random_ratio(1, 4) {
+            self.chaos = Duration::from_secs(random.random_range(20..=60));
+            self.plan = plan_for_script(&self, Seed(self.seed));
+        }
+        self
+    }
+
+    /// Returns whether the operator combines recovery procedures.
+    pub const fn is_composed(&self) -> bool {
+        self.composition.is_some()
+    }
+}

@@ -1,0 +1,176 @@
+//! Writes global data, and reads which changes are in effect in each datacenter.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::ComposedOperator;
+use crate::{
+    client::{ApiRequest, ApiResponse},
+    invariants::federation::{
+        change_model::{Change, Effects},
+        withdrawal_survives,
+    },
+    workloads::{
+        RESPONSE_TIMEOUT,
+        operator::scripted::{Outcome, STEP_TIMEOUT},
+    },
+    world::PRIMARY,
+};
+
+/// The number of tokens, and of leaves, that the operator can withdraw.
+const CREDENTIALS: usize = 4;
+/// No leaf of a run is valid for longer.
+const LEAF_TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+impl ComposedOperator<'_> {
+    /// Creates the credentials before any backup. A datacenter that rejects one has therefore received its withdrawal.
+    pub(super) async fn create_credentials(&mut self) -> Outcome {
+        let mut last_accessor = String::new();
+        for _ in 0..CREDENTIALS {
+            let token = self.script.request(PRIMARY, "PUT", "/v1/acl/token", Some(json!({}))).await?;
+            let field = |name: &str| token[name].as_str().expect("the token lacks a field").to_owned();
+            last_accessor = field("AccessorID");
+            self.unused_withdrawals
+                .push(Change::TokenDeletion { accessor: field("AccessorID"), secret: field("SecretID") });
+
+            let leaf = self.script.issue_leaf_to_revoke(PRIMARY).await?;
+            self.unused_withdrawals.push(Change::LeafRevocation { serial: leaf.serial.to_string() });
+        }
+
+        for datacenter in self.datacenters() {
+            let has_tokens = |response: &ApiResponse| response.is_success() && contains(response, &last_accessor);
+            let deadline = Instant::now() + STEP_TIMEOUT;
+            self.script.operator.retry_until(datacenter, deadline, "GET", "/v1/acl/tokens", None, has_tokens).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a withdrawal or an ordinary write to some running datacenters, including stale primaries.
+    pub(super) async fn change_global_data(&mut self) -> Outcome {
+        for datacenter in self.running() {
+            let one_in = if datacenter == self.script.primary { 2 } else { 5 };
+            if self.script.chance(one_in) {
+                self.create_policy(datacenter).await;
+            }
+
+            let Some(withdrawal) = self.choose(&self.unused_withdrawals.clone()) else { continue };
+            if self.script.chance(one_in) {
+                self.unused_withdrawals.retain(|unused| *unused != withdrawal);
+                self.write(datacenter, withdrawal).await;
+            }
+        }
+
+        self.script.pause(1).await;
+        for datacenter in self.running() {
+            self.observe(datacenter).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the write if the datacenter has acknowledged it.
+    pub(super) async fn create_policy(&mut self, datacenter: usize) -> Option<Change> {
+        self.policies += 1;
+        let write = Change::PolicyCreation { name: format!("policy-{:03}", self.policies) };
+
+        self.write(datacenter, write.clone()).await.then_some(write)
+    }
+
+    /// Sends a change once, and returns whether the datacenter has acknowledged it.
+    pub(super) async fn write(&mut self, datacenter: usize, change: Change) -> bool {
+        let (method, path, body) = match &change {
+            Change::TokenDeletion { accessor, .. } => ("DELETE", format!("/v1/acl/token/{accessor}"), None),
+            Change::PolicyCreation { name } => ("PUT", "/v1/acl/policy".to_owned(), Some(json!({"Name": name}))),
+            Change::LeafRevocation { serial } => {
+                let not_after = self.shared.clock.now().plus(LEAF_TTL_MAX);
+                let body = json!({"SerialNumber": serial, "NotAfter": not_after.to_string()});
+                ("PUT", "/v1/carrack/revocation".to_owned(), Some(body))
+            }
+        };
+
+        let Some(leader) = self.shared.oldest_leader(datacenter) else { return false };
+        let result = self.call(&leader, method, &path, body).await;
+        let is_acknowledged = result.as_ref().is_ok_and(ApiResponse::is_success);
+
+        let outcome = match result {
+            Ok(_) if is_acknowledged => "acknowledged".to_owned(),
+            Ok(response) => format!("{} {}", response.status, response.text()),
+            Err(failure) => failure,
+        };
+        self.script.note(format!("sends {change:?} to {leader}: {outcome}"));
+
+        if is_acknowledged {
+            self.changes.acknowledge(change);
+        }
+        is_acknowledged
+    }
+
+    /// Reads the committed changes of a datacenter, and checks that it has undone no withdrawal.
+    pub(super) async fn observe(&mut self, datacenter: usize) -> Outcome<Effects> {
+        let Some(leader) = self.shared.oldest_leader(datacenter) else { return Ok(Effects::new()) };
+        let effects = self.read_effects(&leader, "").await;
+
+        withdrawal_survives::check_kept(&self.changes, datacenter, &effects)?;
+        self.changes.observe(datacenter, &effects);
+        Ok(effects)
+    }
+
+    /// Reads which changes are in effect on a server. `query` selects the consistency of the reads.
+    pub(super) async fn read_effects(&mut self, host: &str, query: &str) -> Effects {
+        let mut effects = Effects::new();
+
+        // The policies come first, so that a server that does not respond costs only one timeout.
+        let Some(policies) = self.read_list(host, &format!("/v1/acl/policies{query}")).await else { return effects };
+        let Some(revocations) = self.read_list(host, &format!("/v1/carrack/revocations{query}")).await else {
+            return effects;
+        };
+
+        for change in self.changes.changes() {
+            let is_in_effect = match &change {
+                Change::PolicyCreation { name } => Some(contains(&policies, name)),
+                Change::LeafRevocation { serial } => Some(contains(&revocations, serial)),
+                Change::TokenDeletion { secret, .. } => self.rejects_token(host, query, secret).await,
+            };
+            effects.extend(is_in_effect.map(|is_in_effect| (change, is_in_effect)));
+        }
+        effects
+    }
+
+    async fn read_list(&mut self, host: &str, path: &str) -> Option<ApiResponse> {
+        let failure = match self.call(host, "GET", path, None).await {
+            Ok(response) if response.is_success() => return Some(response),
+            Ok(response) => format!("{} {}", response.status, response.text()),
+            Err(failure) => failure,
+        };
+
+        self.script.note(format!("cannot read {path} from {host}: {failure}"));
+        None
+    }
+
+    /// Presents a token to a server. Returns `None` if the server neither accepts nor rejects it.
+    pub(super) async fn rejects_token(&mut self, host: &str, query: &str, secret: &str) -> Option<bool> {
+        let datacenter = self.shared.servers[host].datacenter;
+
+        self.script.operator.clients[datacenter].set_token(Some(secret.to_owned()));
+        let result = self.call(host, "GET", &format!("/v1/acl/token/self{query}"), None).await;
+        self.script.operator.clients[datacenter].set_token(self.shared.operator_token());
+
+        match result.map(|response| response.status) {
+            Ok(200) => Some(false),
+            Ok(403) => Some(true),
+            _ => None,
+        }
+    }
+
+    async fn call(&mut self, host: &str, method: &str, path: &str, body: Option<Value>) -> Result<ApiResponse, String> {
+        let client = &mut self.script.operator.clients[self.shared.servers[host].datacenter];
+        let request = ApiRequest { method, path, body, within: RESPONSE_TIMEOUT };
+
+        client.call(host, request).await.map_err(|failure| failure.to_string())
+    }
+}
+
+fn contains(response: &ApiResponse, text: &str) -> bool {
+    String::from_utf8_lossy(&response.body).contains(text)
+}
