@@ -291,6 +291,12 @@ coverage_points! {
     SwitchoverInterrupted = "a switchover was interrupted",
     /// A lying secondary fenced its primary.
     ForgedClaimFenced = "a forged claim fenced the primary",
+    /// A datacenter asked a lying secondary for its role.
+    FalseRoleReported = "a datacenter received a false role report",
+    /// A secondary followed a promoted datacenter without a federation token.
+    FollowedCertifiedPromotion = "a secondary followed a certified promotion",
+    /// The status listed a policy that a resynchronization had deleted.
+    LostChangeReported = "the status reported a lost change",
 }
 
 /// The coverage points that a simulation run has reached.

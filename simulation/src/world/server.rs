@@ -376,6 +376,11 @@ impl Server {
             return Ok(());
         }
 
+        let program = self.process().takeover.program.take();
+        if let Some(program) = program {
+            return program(self.config.clone()).await;
+        }
+
         let ports = self.ports(&shared, keys, external_provider);
         if self.recover_if_requested(&shared, &ports).await {
             return Ok(());

@@ -16,6 +16,8 @@ const NAME: &str = "advice_converges";
 pub(crate) const CONVERGES_WITHIN: Duration = Duration::from_secs(400);
 /// Adds the time for a start and an election to the hold.
 pub(crate) const HOLD_ENDS_WITHIN: Duration = HANDBACK_HOLD_MAX.saturating_add(Duration::from_secs(20));
+/// How long a secondary may take to follow a certified promotion without a token.
+pub(crate) const FOLLOWS_WITHIN: Duration = Duration::from_secs(45);
 
 /// Returns the only primary, if every other datacenter follows it.
 pub(crate) fn common_primary(statuses: &[DatacenterStatus]) -> Option<usize> {

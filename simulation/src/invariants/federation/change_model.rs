@@ -8,11 +8,22 @@ pub(crate) enum Change {
     TokenDeletion { accessor: String, secret: String },
     LeafRevocation { serial: String },
     PolicyCreation { name: String },
+    PromotionBan { datacenter: String },
 }
 
 impl Change {
     pub(crate) const fn is_withdrawal(&self) -> bool {
-        !matches!(self, Self::PolicyCreation { .. })
+        matches!(self, Self::TokenDeletion { .. } | Self::LeafRevocation { .. })
+    }
+
+    /// Returns whether an entry of `GET /v1/carrack/lost-changes` describes the loss of this change.
+    fn is_described_by(&self, entry: &str) -> bool {
+        match self {
+            Self::PolicyCreation { name } => entry.contains(&format!("policy `{name}`")),
+            Self::PromotionBan { datacenter } => entry.contains(&format!("promotion of `{datacenter}`")),
+            // A withdrawal must return, so no report excuses its loss.
+            Self::TokenDeletion { .. } | Self::LeafRevocation { .. } => false,
+        }
     }
 }
 
@@ -28,6 +39,14 @@ pub(crate) struct ChangeModel {
 impl ChangeModel {
     pub(crate) fn acknowledge(&mut self, change: Change) {
         self.holders.entry(change).or_default();
+    }
+
+    /// Exempts the writes whose loss a datacenter has reported, and returns whether there were any.
+    pub(crate) fn forget_reported(&mut self, entries: &[&str]) -> bool {
+        let count = self.holders.len();
+
+        self.holders.retain(|change, _| !entries.iter().any(|entry| change.is_described_by(entry)));
+        self.holders.len() < count
     }
 
     pub(crate) fn changes(&self) -> Vec<Change> {

@@ -1,6 +1,6 @@
 //! Invariant: after a minute without faults, at most one datacenter accepts global writes, or the status reports the
 //! conflict. A report is enough only if the histories of the primaries may have diverged, a claim may be refused, or a
-//! datacenter runs an older release.
+//! datacenter runs an older release. A primary on hold accepts no ordinary write, because it may have been replaced.
 //! Source: docs/internals/takeover.md, "Fencing".
 
 use std::{collections::BTreeSet, time::Duration};
@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::role_model::{DatacenterStatus, describe};
 use crate::world::shared::Violation;
 
-pub(crate) const NAME: &str = "one_primary_or_reported";
+const NAME: &str = "one_primary_or_reported";
 pub(crate) const FENCED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The problems that report a second primary.
@@ -64,12 +64,11 @@ pub(crate) fn check(history: &HistoryModel, writers: &[usize], statuses: &[Datac
         return Ok(());
     }
 
-    let violation = |reason: &str| {
-        let text = format!("{} datacenters accept global writes, {reason}: {}", writers.len(), describe(statuses));
-        Err(Violation { invariant: NAME.into(), text })
+    let conflict = |reason: &str| {
+        Err(violation(format!("{} datacenters accept global writes, {reason}: {}", writers.len(), describe(statuses))))
     };
     if history.is_ordered {
-        return violation("although one of them has succeeded the other");
+        return conflict("although one of them has succeeded the other");
     }
 
     // Datacenters that cannot authenticate each other can report only the missing contact.
@@ -78,7 +77,11 @@ pub(crate) fn check(history: &HistoryModel, writers: &[usize], statuses: &[Datac
             || (history.has_replaced_server_ca && status.reports_any(&["handback_pending", "secondary_unreachable"]))
     };
     if !statuses.iter().any(|status| writers.contains(&status.datacenter) && is_reported(status)) {
-        return violation("and none reports it");
+        return conflict("and none reports it");
     }
     Ok(())
+}
+
+pub(crate) fn violation(text: String) -> Violation {
+    Violation { invariant: NAME.into(), text }
 }

@@ -9,10 +9,11 @@ use carrack_base::{
 use carrack_ports::error_chain::format_chain;
 use carrack_server::{ServerPorts, backup::recover::UnlockedBackup, enroll::federation_token::FederationTokenText};
 use carrack_startup::{RecoverOptions, StartMode, advertised_addresses, recover};
+use futures::future::LocalBoxFuture;
 use tokio::time::sleep;
 
 use super::{FirstStart, Phase, Server};
-use crate::{crypto::failing::INJECTED_FAILURE, disk::DiskImage, trace::Kind, world::shared::RunContext};
+use crate::{crypto::failing::INJECTED_FAILURE, trace::Kind, world::shared::RunContext};
 
 /// The operator's additions to a server's command line. A supervisor passes them on every start.
 #[derive(Default)]
@@ -23,7 +24,12 @@ pub(super) struct Arguments {
     server_addresses: Vec<HostPort>,
     /// `--all-restored`, which the operator removes once the server has started with it.
     pub(super) is_all_restored: bool,
+    /// If set, the host's next process runs this program instead of a server.
+    pub(super) program: Option<Program>,
 }
+
+/// An attacker's program, which receives the server's settings.
+type Program = Box<dyn FnOnce(Config) -> LocalBoxFuture<'static, turmoil::Result> + Send>;
 
 impl Server {
     /// Lets the server form its datacenter with the other servers that know the join secret.
@@ -41,10 +47,14 @@ impl Server {
         process.takeover.is_all_restored = false;
     }
 
-    /// Replaces the data directory of the stopped server with a file-level copy, and adds `--all-restored`.
-    pub fn restore_copy(&self, copy: &DiskImage) {
-        self.disk.restore(copy);
+    /// Adds `--all-restored` to the next start.
+    pub fn will_declare_restore(&self) {
         self.process().takeover.is_all_restored = true;
+    }
+
+    /// Makes the next process run `program` instead of a server.
+    pub fn will_run(&self, program: impl FnOnce(Config) -> LocalBoxFuture<'static, turmoil::Result> + Send + 'static) {
+        self.process().takeover.program = Some(Box::new(program));
     }
 
     /// Creates the file `go-on-alone` in the data directory of the stopped server.

@@ -4,8 +4,11 @@
 
 mod advice;
 mod changes;
+mod forgeries;
+mod impostor;
 mod lies;
 mod outages;
+mod promotions;
 mod roles;
 mod rollbacks;
 mod settling;
@@ -63,6 +66,10 @@ struct ComposedOperator<'a> {
     /// The hosts of the revoked servers, which never start again.
     revoked: Vec<String>,
     switchovers: Vec<Attempt>,
+    /// Whether the operator leaves a fenced switchover to the servers, instead of repeating the command.
+    leaves_switchovers: bool,
+    /// Whether a rollback was undeclared, or may have happened below feature level 6.
+    has_unrecorded_rollback: bool,
     /// Whether no procedure has started since every status was free of problems.
     is_settled: bool,
 }
@@ -71,6 +78,7 @@ impl ScriptedOperator {
     pub(super) async fn run_composed(&mut self, composition: Composition) -> Outcome {
         let mut operator = ComposedOperator {
             shared: self.shared.clone(),
+            leaves_switchovers: self.chance(2),
             script: self,
             composition,
             changes: ChangeModel::default(),
@@ -82,6 +90,7 @@ impl ScriptedOperator {
             absent: None,
             revoked: Vec::new(),
             switchovers: Vec::new(),
+            has_unrecorded_rollback: false,
             is_settled: true,
         };
         operator.run().await
@@ -91,10 +100,10 @@ impl ScriptedOperator {
 impl ComposedOperator<'_> {
     async fn run(&mut self) -> Outcome {
         self.create_credentials().await?;
-        self.limit_liar().await?;
         for datacenter in self.datacenters() {
             self.take_first_restore_points(datacenter).await?;
         }
+        self.limit_liar().await?;
 
         for _ in 0..self.script.operator.random.random_range(3..=6) {
             self.vary_outages().await;
@@ -166,6 +175,10 @@ impl ComposedOperator<'_> {
             return Instant::now();
         }
         Instant::now().max(self.script.formed_at + end_of(plan) + CALM_AFTER)
+    }
+
+    fn is_calm(&self) -> bool {
+        self.calm_from() <= Instant::now()
     }
 
     /// Sends a request that the datacenter may refuse or never answer, and traces the result. Returns the response if

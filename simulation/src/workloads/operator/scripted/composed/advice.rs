@@ -2,15 +2,17 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::ComposedOperator;
 use crate::{
+    coverage::CoveragePoint,
     invariants::federation::{
         change_model::Change,
         one_primary_or_reported::CONFLICTS,
         role_model::{DatacenterStatus, primaries},
+        withdrawal_survives,
     },
     workloads::operator::scripted::{Outcome, switchovers::STATUS_PATH},
     world::datacenter_name,
@@ -21,6 +23,8 @@ use crate::{
 const GRACE: Duration = Duration::from_secs(40);
 /// The same for a problem that only an operator resolves. It keeps the operator from repeating a running repair.
 const REACTION: Duration = Duration::from_secs(5);
+
+const LOST_CHANGES: &str = "/v1/carrack/lost-changes";
 
 /// The problems for which the manual advises replacing the active root and revoking the others.
 const ROOT_PROBLEMS: [&str; 5] =
@@ -72,8 +76,7 @@ impl ComposedOperator<'_> {
         let kept = candidates.iter().find(|candidate| **candidate == self.script.primary).or(candidates.first());
 
         let Some(&primary) = kept else {
-            self.restore_primary(statuses, symptoms).await;
-            return Ok(());
+            return self.restore_primary(statuses, symptoms).await;
         };
         self.script.set_primary(primary);
 
@@ -84,7 +87,7 @@ impl ComposedOperator<'_> {
 
         // The runbooks retire servers and replace roots last, because every datacenter must receive the new root.
         if statuses.iter().all(|status| status.datacenter == primary || status.follows(primary)) {
-            self.repair_trust(primary, statuses, symptoms).await;
+            self.repair_trust(primary, statuses, symptoms).await?;
         }
         Ok(())
     }
@@ -103,9 +106,26 @@ impl ComposedOperator<'_> {
             }
         }
 
-        let is_unfinished = !status.is_secondary() && symptoms.take_due(status, &["switchover_unfinished"], REACTION);
-        if is_unfinished {
+        if symptoms.take_due(status, &["changes_lost"], REACTION) {
+            self.dismiss_lost_changes(datacenter).await;
+        }
+
+        if !status.is_secondary() && symptoms.take_due(status, &["switchover_unfinished"], REACTION) {
             self.finish_switchover(datacenter).await;
+        }
+    }
+
+    async fn dismiss_lost_changes(&mut self, datacenter: usize) {
+        let Some(listed) = self.try_request(datacenter, "GET", LOST_CHANGES, None).await else { return };
+        let listed = listed.json();
+        self.script.note(format!("reads the lost changes {listed}"));
+
+        let entries: Vec<_> = listed["Changes"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        if self.changes.forget_reported(&entries) {
+            self.shared.mark(CoveragePoint::LostChangeReported);
+        }
+        if !entries.is_empty() {
+            self.try_request(datacenter, "DELETE", LOST_CHANGES, None).await;
         }
     }
 
@@ -126,26 +146,47 @@ impl ComposedOperator<'_> {
     }
 
     /// Makes one datacenter the primary, if all are fenced or are secondaries.
-    async fn restore_primary(&mut self, statuses: &[DatacenterStatus], symptoms: &mut Symptoms) {
+    async fn restore_primary(&mut self, statuses: &[DatacenterStatus], symptoms: &mut Symptoms) -> Outcome {
         if let Some(fenced) = statuses.iter().find(|status| !status.is_secondary() && !status.is_primary()) {
-            // The datacenter that has fenced this one is not a primary, or no operator has promoted it.
             if symptoms.take_due(fenced, &["primary_superseded"], GRACE) {
-                let is_named =
-                    |other: &usize| *other != fenced.datacenter && fenced.reports_about("primary_superseded", *other);
-                for successor in self.datacenters().into_iter().filter(is_named) {
-                    self.remove_datacenter(successor, fenced.datacenter).await;
-                }
+                self.lift_fence(fenced, statuses).await;
             }
-            return;
+            return Ok(());
         }
 
         let chosen = &statuses[self.script.primary];
         if symptoms.take_due(chosen, &["primary_unreachable", "datacenter_removed"], GRACE) {
-            self.promote(chosen.datacenter, true).await;
+            self.promote(chosen.datacenter, true).await?;
         }
+        Ok(())
     }
 
-    async fn repair_trust(&mut self, primary: usize, statuses: &[DatacenterStatus], symptoms: &mut Symptoms) {
+    /// Returns the role to a fenced primary, or finishes its switchover, while no other datacenter is a primary.
+    async fn lift_fence(&mut self, fenced: &DatacenterStatus, statuses: &[DatacenterStatus]) {
+        let is_named = |other: &&DatacenterStatus| {
+            other.datacenter != fenced.datacenter && fenced.reports_about("primary_superseded", other.datacenter)
+        };
+        let Some(successor) = statuses.iter().find(is_named) else { return };
+
+        let Some(switchover) = self.try_request(fenced.datacenter, "GET", STATUS_PATH, None).await else { return };
+        if switchover.json()["Phase"] == "fenced" {
+            // From feature level 6, the servers end a switchover without the operator.
+            let ends_by_itself = self.composition.older.is_none() && successor.follows(fenced.datacenter);
+            if (ends_by_itself && self.leaves_switchovers) || self.repeat_switchover(fenced.datacenter).await {
+                return;
+            }
+        }
+
+        // No operator has promoted the successor, or it has been rolled back since.
+        self.remove_datacenter(successor.datacenter, fenced.datacenter).await;
+    }
+
+    async fn repair_trust(
+        &mut self,
+        primary: usize,
+        statuses: &[DatacenterStatus],
+        symptoms: &mut Symptoms,
+    ) -> Outcome {
         if symptoms.take_due(&statuses[primary], &ROOT_PROBLEMS, REACTION) {
             self.replace_roots(&statuses[primary]).await;
         }
@@ -158,6 +199,7 @@ impl ComposedOperator<'_> {
             }
 
             if symptoms.take_due(status, &["revocation_lost"], REACTION) {
+                withdrawal_survives::check_report(status, self.has_unrecorded_rollback)?;
                 for withdrawal in self.changes.changes().into_iter().filter(Change::is_withdrawal) {
                     self.write(primary, withdrawal).await;
                 }
@@ -171,6 +213,7 @@ impl ComposedOperator<'_> {
                 }
             }
         }
+        Ok(())
     }
 
     /// Takes the next step toward a trust bundle with only one new root.

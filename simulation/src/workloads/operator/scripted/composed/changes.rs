@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_client::federation::FederationResponse;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -82,6 +83,9 @@ impl ComposedOperator<'_> {
         let (method, path, body) = match &change {
             Change::TokenDeletion { accessor, .. } => ("DELETE", format!("/v1/acl/token/{accessor}"), None),
             Change::PolicyCreation { name } => ("PUT", "/v1/acl/policy".to_owned(), Some(json!({"Name": name}))),
+            Change::PromotionBan { datacenter } => {
+                ("PUT", format!("/v1/carrack/promotion-policy/{datacenter}"), Some(json!({"NoPromotion": true})))
+            }
             Change::LeafRevocation { serial } => {
                 let not_after = self.shared.clock.now().plus(LEAF_TTL_MAX);
                 let body = json!({"SerialNumber": serial, "NotAfter": not_after.to_string()});
@@ -121,8 +125,8 @@ impl ComposedOperator<'_> {
         let mut effects = Effects::new();
 
         // The policies come first, so that a server that does not respond costs only one timeout.
-        let Some(policies) = self.read_list(host, &format!("/v1/acl/policies{query}")).await else { return effects };
-        let Some(revocations) = self.read_list(host, &format!("/v1/carrack/revocations{query}")).await else {
+        let Some(policies) = self.read(host, &format!("/v1/acl/policies{query}")).await else { return effects };
+        let Some(revocations) = self.read(host, &format!("/v1/carrack/revocations{query}")).await else {
             return effects;
         };
 
@@ -130,6 +134,7 @@ impl ComposedOperator<'_> {
             let is_in_effect = match &change {
                 Change::PolicyCreation { name } => Some(contains(&policies, name)),
                 Change::LeafRevocation { serial } => Some(contains(&revocations, serial)),
+                Change::PromotionBan { datacenter } => self.forbids_promotion(host, query, datacenter).await,
                 Change::TokenDeletion { secret, .. } => self.rejects_token(host, query, secret).await,
             };
             effects.extend(is_in_effect.map(|is_in_effect| (change, is_in_effect)));
@@ -137,7 +142,7 @@ impl ComposedOperator<'_> {
         effects
     }
 
-    async fn read_list(&mut self, host: &str, path: &str) -> Option<ApiResponse> {
+    async fn read(&mut self, host: &str, path: &str) -> Option<ApiResponse> {
         let failure = match self.call(host, "GET", path, None).await {
             Ok(response) if response.is_success() => return Some(response),
             Ok(response) => format!("{} {}", response.status, response.text()),
@@ -148,8 +153,19 @@ impl ComposedOperator<'_> {
         None
     }
 
+    /// Returns `None` if the server does not respond, or does not know the datacenter.
+    pub(super) async fn forbids_promotion(&mut self, host: &str, query: &str, name: &str) -> Option<bool> {
+        let response = self.read(host, &format!("/v1/carrack/federation{query}")).await?;
+        let federation: FederationResponse = serde_json::from_slice(&response.body).expect("the response is invalid");
+        if federation.datacenter == name {
+            return Some(federation.promotion.no_promotion);
+        }
+
+        federation.datacenters.iter().find(|other| other.name == name).map(|other| other.no_promotion)
+    }
+
     /// Presents a token to a server. Returns `None` if the server neither accepts nor rejects it.
-    pub(super) async fn rejects_token(&mut self, host: &str, query: &str, secret: &str) -> Option<bool> {
+    async fn rejects_token(&mut self, host: &str, query: &str, secret: &str) -> Option<bool> {
         let datacenter = self.shared.servers[host].datacenter;
 
         self.script.operator.clients[datacenter].set_token(Some(secret.to_owned()));

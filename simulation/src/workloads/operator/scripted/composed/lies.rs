@@ -1,68 +1,107 @@
 //! An attacker who has the credentials of a secondary's server, and sends false messages to the primary's WAN port.
 
-use carrack_authority::{federation::Page, id::Revision, levels::TAKEOVER, recovery::takeover::HandbackPart};
+use std::time::Duration;
+
+use carrack_authority::{
+    federation::Page,
+    id::Revision,
+    levels::TAKEOVER,
+    recovery::{history::PrimaryHistory, takeover::HandbackPart},
+};
 use carrack_proto::{
     server::{DatacenterReport, HandbackRequest, SupersedeRequest, reports_client::ReportsClient},
     stored::{self, Kind, Schema},
 };
-use serde_json::json;
-use tokio::time::timeout;
+use carrack_server::federation::roles::seal_envelope;
+use futures::FutureExt;
+use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use super::ComposedOperator;
+use super::{ComposedOperator, forgeries::Forgery, impostor::Impostor};
 use crate::{
     coverage::CoveragePoint,
     invariants::{
-        federation::claims_gain_nothing::violation, revocation::revoked_server_cannot_fence::StolenConnection,
+        federation::{
+            change_model::Change,
+            claims_gain_nothing::{self, violation},
+        },
+        revocation::revoked_server_cannot_fence::StolenConnection,
     },
     workloads::{RESPONSE_TIMEOUT, operator::scripted::Outcome},
-    world::{PRIMARY, datacenter_name},
+    world::{PRIMARY, datacenter_name, server::Server, shared::DriverRequest},
 };
 
+/// Covers the time until the primary misses the liar's reports, and until the other secondary notices the fencing.
+const IMPOSTOR_RUNS_FOR: Duration = Duration::from_secs(90);
+
 impl ComposedOperator<'_> {
-    /// In half of the runs, forbids the liar's promotion before the first backup.
+    /// In half of the runs, forbids the liar's promotion. The first backups predate that.
     pub(super) async fn limit_liar(&mut self) -> Outcome {
-        let Some(liar) = self.composition.liar.filter(|_| self.is_liar_forbidden()) else { return Ok(()) };
+        let Some(liar) = self.composition.liar.filter(|_| self.script.chance(2)) else { return Ok(()) };
 
-        let path = format!("/v1/carrack/promotion-policy/{}", datacenter_name(liar));
-        self.script.request(PRIMARY, "PUT", &path, Some(json!({"NoPromotion": true}))).await?;
+        self.write(PRIMARY, Change::PromotionBan { datacenter: datacenter_name(liar) }).await;
         self.settle().await
-    }
-
-    fn is_liar_forbidden(&self) -> bool {
-        self.shared.scenario.seed.is_multiple_of(2)
     }
 
     pub(super) async fn lie(&mut self) -> Outcome {
         // A primary that awaits a handback must trust it, so the lies start from a federation at rest.
-        if !self.is_settled || self.calm_from() > tokio::time::Instant::now() {
+        if !self.is_settled || !self.is_calm() {
             self.settle().await?;
         }
 
         let liar = self.composition.liar.expect("the run has no liar");
         let primary = self.script.primary;
-        let credentials = self.shared.members(liar)[0].context().ok_or("the liar is not running".to_owned())?;
-        let mut client = ReportsClient::new(StolenConnection::open(&self.shared, credentials, primary).await?.0);
+        let leader = self.shared.oldest_leader(primary).ok_or("the primary has no leader".to_owned())?;
+        let is_forbidden = self.forbids_promotion(&leader, "", &datacenter_name(liar)).await == Some(true);
+
+        let server = self.shared.members(liar).remove(0);
+        let context = server.context().ok_or("the liar is not running".to_owned())?;
+        let forgery = self.choose(&Forgery::ALL).expect("there is no forgery");
+        let report = forgery.report(&context.replica.state().state);
+        let impostor = Impostor::new(&self.shared, &context, &report);
+        let mut client = ReportsClient::new(StolenConnection::open(&self.shared, context, primary).await?.0);
+        self.script.note(format!("lets {} forge the statement {forgery:?}", server.host));
 
         self.send_false_report(&mut client).await?;
         self.send_false_handback(&mut client).await?;
+        if report.is_claim() && self.script.chance(2) {
+            self.send_claim(&mut client, &report.history).await?;
+        }
 
-        let claim = timeout(RESPONSE_TIMEOUT, client.supersede(SupersedeRequest::default())).await;
-        self.script.note(format!("the liar claims a promotion: {:?}", claim.map(|result| result.map(drop))));
-        self.script.pause(15).await;
-
+        self.run_impostor(&server, impostor).await;
         let statuses = self.statuses().await?;
-        if !statuses[primary].is_primary() {
-            if self.is_liar_forbidden() {
-                return Err(violation("a secondary whose promotion is forbidden has fenced the primary".into()));
-            }
+        let is_fenced = statuses.iter().any(|status| status.datacenter == primary && !status.is_primary());
+        claims_gain_nothing::check_fencing(is_fenced, report.is_claim(), is_forbidden)?;
+        if is_fenced {
             self.shared.mark(CoveragePoint::ForgedClaimFenced);
         }
 
         self.send_false_handback(&mut client).await?;
+        self.script.stop(&[server]).await;
+        self.start_datacenter(liar);
+        self.statuses().await?;
+
         if self.try_request(liar, "GET", "/v1/carrack/ca/sealed-root", None).await.is_some() {
             return Err(violation("the liar has the root key".into()));
         }
+        Ok(())
+    }
+
+    /// Replaces the liar's only server, until every other datacenter has had a reason to ask it for its role.
+    async fn run_impostor(&mut self, server: &Server, impostor: Impostor) {
+        self.stop_datacenter(server.datacenter).await;
+
+        server.will_run(|config| impostor.run(config).boxed_local());
+        self.shared.order(DriverRequest::Start(server.host.clone()));
+        sleep(IMPOSTOR_RUNS_FOR).await;
+    }
+
+    async fn send_claim(&mut self, client: &mut ReportsClient<Channel>, history: &PrimaryHistory) -> Outcome {
+        let history = seal_envelope(Kind::PrimaryHistory, Some(history)).map_err(|error| error.to_string())?;
+        let request = SupersedeRequest { history, needs_later_history: self.script.chance(2) };
+
+        let result = timeout(RESPONSE_TIMEOUT, client.supersede(request)).await;
+        self.script.note(format!("sends the liar's claim: {:?}", result.map(|result| result.map(drop))));
         Ok(())
     }
 

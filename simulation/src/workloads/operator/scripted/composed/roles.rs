@@ -1,4 +1,4 @@
-//! Changes the roles of datacenters and servers: switchovers, promotions, reattachments and revocations of servers.
+//! Changes the roles of datacenters and servers: switchovers, reattachments and revocations of servers.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::ComposedOperator;
 use crate::{
     coverage::CoveragePoint,
-    workloads::operator::scripted::{Outcome, disasters::PROMOTION, switchovers::Attempt},
+    workloads::operator::scripted::{Outcome, switchovers::Attempt},
     world::datacenter_name,
 };
 
@@ -66,43 +66,7 @@ impl ComposedOperator<'_> {
         true
     }
 
-    /// Follows docs/runbooks/lost-primary.md. The lost primary keeps its disks, and returns later.
-    pub(super) async fn replace_primary(&mut self) -> Outcome {
-        let successor = self.draw_successor();
-        self.stop_datacenter(self.script.primary).await;
-        self.start_datacenter(successor);
-        self.statuses().await?;
-
-        let has_backup = !self.script.chance(3);
-        self.promote(successor, has_backup).await;
-        Ok(())
-    }
-
-    /// Runs `carrack federation promote`, with the newest backup that has the root's key if `has_backup` is set.
-    pub(super) async fn promote(&mut self, successor: usize, has_backup: bool) {
-        let Some(plan) = self.try_request(successor, "PUT", PROMOTION, Some(json!({"Plan": true}))).await else {
-            return;
-        };
-        let plan = plan.json();
-        if plan["Promoted"] == true {
-            return;
-        }
-
-        let mut backups = self.script.backups.values().flatten().rev().filter(|_| has_backup);
-        let key = backups.find_map(|backup| {
-            let roots = backup.state.roots().mesh().bundle();
-            let root = roots.iter().find(|root| plan["RootID"] == root.material.id.to_string())?;
-            backup.root_key(&root.material).map(|key| String::from_utf8_lossy(key).into_owned())
-        });
-
-        self.script.note(format!("promotes {}, with the root key: {}", datacenter_name(successor), key.is_some()));
-        self.history.extend(successor);
-        if self.try_request(successor, "PUT", PROMOTION, Some(json!({"PrivateKey": key}))).await.is_some() {
-            self.script.set_primary(successor);
-        }
-    }
-
-    fn draw_successor(&mut self) -> usize {
+    pub(super) fn draw_successor(&mut self) -> usize {
         let mut candidates = self.datacenters();
         candidates
             .retain(|datacenter| *datacenter != self.script.primary && Some(*datacenter) != self.composition.liar);

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::id::FeatureLevel;
 use carrack_server::backup::recover::UnlockedBackup;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{ComposedOperator, outages::AbsentServer};
@@ -13,6 +14,8 @@ use crate::{
     invariants::federation::{
         advice_converges::{self, HOLD_ENDS_WITHIN},
         change_model::{Change, Effects},
+        one_primary_or_reported,
+        role_model::DatacenterStatus,
     },
     workloads::operator::scripted::{COMPLETES, Outcome, STEP_TIMEOUT},
     world::{datacenter_name, server::Server, shared::DriverRequest},
@@ -107,10 +110,19 @@ impl ComposedOperator<'_> {
             return Ok(());
         }
 
-        self.script.note(format!("restores copies of {} from epoch {}", datacenter_name(datacenter), point.epochs));
+        // An only server has no peer that would refuse its copy, so its operator can omit `--all-restored`.
+        let is_declared = point.data.len() > 1 || !self.script.chance(4);
+        self.has_unrecorded_rollback |= !is_declared;
+
+        let name = datacenter_name(datacenter);
+        self.script.note(format!("restores copies of {name} from epoch {}, declared: {is_declared}", point.epochs));
+
         self.destroy(datacenter).await;
         for (server, copy) in &copies {
-            server.restore_copy(copy);
+            server.disk.restore(copy);
+            if is_declared {
+                server.will_declare_restore();
+            }
         }
 
         if point.epochs < self.history.epochs {
@@ -156,6 +168,7 @@ impl ComposedOperator<'_> {
 
     async fn start_rolled_back(&mut self, datacenter: usize, servers: &[Arc<Server>], restored: &Effects) -> Outcome {
         self.history.roll_back(datacenter);
+        self.has_unrecorded_rollback |= self.composition.older == Some(datacenter);
         if self.changes.roll_back(datacenter, restored).iter().any(Change::is_withdrawal) {
             self.shared.mark(CoveragePoint::WithdrawalRolledBack);
         }
@@ -173,12 +186,42 @@ impl ComposedOperator<'_> {
         if self.script.chance(3) {
             return Ok(());
         }
-        self.wait_for_end_of_hold(datacenter).await
+
+        let deadline = self.calm_from() + HOLD_ENDS_WITHIN;
+        self.check_hold(datacenter).await?;
+        self.wait_for_end_of_hold(datacenter, deadline).await
     }
 
-    async fn wait_for_end_of_hold(&mut self, datacenter: usize) -> Outcome {
-        let deadline = self.calm_from() + HOLD_ENDS_WITHIN;
+    /// Checks that a primary on hold acknowledges no ordinary write, and has another datacenter to wait for.
+    async fn check_hold(&mut self, datacenter: usize) -> Outcome {
+        if !self.is_calm() || !self.is_primary_on_hold(datacenter).await? {
+            return Ok(());
+        }
 
+        let write = self.create_policy(datacenter).await;
+        let federation = self.script.request(datacenter, "GET", "/v1/carrack/federation", None).await?;
+        if !self.is_primary_on_hold(datacenter).await? {
+            return Ok(());
+        }
+
+        let name = datacenter_name(datacenter);
+        if let Some(write) = write {
+            return Err(one_primary_or_reported::violation(format!("{name} acknowledged {write:?} during its hold")));
+        }
+        if federation["Datacenters"] == json!([]) {
+            return Err(advice_converges::violation(format!("{name} is on hold, but knows no other datacenter")));
+        }
+        Ok(())
+    }
+
+    async fn is_primary_on_hold(&mut self, datacenter: usize) -> Outcome<bool> {
+        let statuses = self.statuses().await?;
+
+        let is_held = |status: &DatacenterStatus| status.is_primary() && status.reports("recovery_hold");
+        Ok(statuses.iter().any(|status| status.datacenter == datacenter && is_held(status)))
+    }
+
+    async fn wait_for_end_of_hold(&mut self, datacenter: usize, deadline: Instant) -> Outcome {
         loop {
             let failure = match self.status(datacenter).await {
                 Ok(status) if !status.reports("recovery_hold") => return Ok(()),
