@@ -8,6 +8,7 @@ pub(crate) enum Change {
     TokenDeletion { accessor: String, secret: String },
     LeafRevocation { serial: String },
     PolicyCreation { name: String },
+    TokenCreation { accessor: String, secret: String },
     PromotionBan { datacenter: String },
 }
 
@@ -20,6 +21,7 @@ impl Change {
     fn is_described_by(&self, entry: &str) -> bool {
         match self {
             Self::PolicyCreation { name } => entry.contains(&format!("policy `{name}`")),
+            Self::TokenCreation { accessor, .. } => entry.contains(accessor),
             Self::PromotionBan { datacenter } => entry.contains(&format!("promotion of `{datacenter}`")),
             // A withdrawal must return, so no report excuses its loss.
             Self::TokenDeletion { .. } | Self::LeafRevocation { .. } => false,

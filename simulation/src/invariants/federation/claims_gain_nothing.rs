@@ -1,5 +1,5 @@
-//! Invariant: a secondary that lies gains no follower, root key or handback, and it fences nothing if its promotion is
-//! forbidden or if it only names another primary.
+//! Invariant: a secondary that lies gains no follower, root key or handback. It fences nothing if its promotion is
+//! forbidden, if its history is outdated, or if it only names another primary.
 //! Source: docs/SECURITY.md, "Threat model".
 
 use super::role_model::DatacenterStatus;
@@ -14,10 +14,10 @@ pub(crate) fn check_followers(liar: usize, statuses: &[DatacenterStatus]) -> Res
     Err(violation(format!("{} follows the liar {}", datacenter_name(follower.datacenter), datacenter_name(liar))))
 }
 
-/// Checks the effect of a lie on the primary. Only an allowed claim of the liar itself may fence it.
-pub(crate) fn check_fencing(is_fenced: bool, is_own_claim: bool, is_forbidden: bool) -> Result<(), Violation> {
-    if is_fenced && !is_own_claim {
-        return Err(violation("a report about a third datacenter has fenced the primary".into()));
+/// Checks the effect of a lie on the primary. Only an allowed, current claim of the liar itself may fence it.
+pub(crate) fn check_fencing(is_fenced: bool, is_credible_claim: bool, is_forbidden: bool) -> Result<(), Violation> {
+    if is_fenced && !is_credible_claim {
+        return Err(violation("an outdated claim or a report about a third datacenter has fenced the primary".into()));
     }
     if is_fenced && is_forbidden {
         return Err(violation("a secondary whose promotion is forbidden has fenced the primary".into()));

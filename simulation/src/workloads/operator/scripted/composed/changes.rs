@@ -1,10 +1,12 @@
 //! Writes global data, and reads which changes are in effect in each datacenter.
 
-use std::time::Duration;
+use std::{ops::Not, time::Duration};
 
 use carrack_client::federation::FederationResponse;
+use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use uuid::Uuid;
 
 use super::ComposedOperator;
 use crate::{
@@ -55,6 +57,11 @@ impl ComposedOperator<'_> {
             if self.script.chance(one_in) {
                 self.create_policy(datacenter).await;
             }
+            if self.script.chance(one_in * 2) {
+                let mut random_id = || Uuid::from_u128(self.script.operator.random.random()).to_string();
+                let token = Change::TokenCreation { accessor: random_id(), secret: random_id() };
+                self.write(datacenter, token).await;
+            }
 
             let Some(withdrawal) = self.choose(&self.unused_withdrawals.clone()) else { continue };
             if self.script.chance(one_in) {
@@ -83,6 +90,9 @@ impl ComposedOperator<'_> {
         let (method, path, body) = match &change {
             Change::TokenDeletion { accessor, .. } => ("DELETE", format!("/v1/acl/token/{accessor}"), None),
             Change::PolicyCreation { name } => ("PUT", "/v1/acl/policy".to_owned(), Some(json!({"Name": name}))),
+            Change::TokenCreation { accessor, secret } => {
+                ("PUT", "/v1/acl/token".to_owned(), Some(json!({"AccessorID": accessor, "SecretID": secret})))
+            }
             Change::PromotionBan { datacenter } => {
                 ("PUT", format!("/v1/carrack/promotion-policy/{datacenter}"), Some(json!({"NoPromotion": true})))
             }
@@ -135,6 +145,7 @@ impl ComposedOperator<'_> {
                 Change::PolicyCreation { name } => Some(contains(&policies, name)),
                 Change::LeafRevocation { serial } => Some(contains(&revocations, serial)),
                 Change::PromotionBan { datacenter } => self.forbids_promotion(host, query, datacenter).await,
+                Change::TokenCreation { secret, .. } => self.rejects_token(host, query, secret).await.map(Not::not),
                 Change::TokenDeletion { secret, .. } => self.rejects_token(host, query, secret).await,
             };
             effects.extend(is_in_effect.map(|is_in_effect| (change, is_in_effect)));

@@ -26,10 +26,25 @@ pub(super) enum Forgery {
     Switchover,
     /// The other secondary was promoted, and the liar follows it.
     ThirdParty,
+    /// The liar was the primary in an earlier epoch, as a former primary would claim after a rollback.
+    Outdated,
 }
 
 impl Forgery {
-    pub(super) const ALL: [Self; 3] = [Self::Promotion, Self::Switchover, Self::ThirdParty];
+    /// Returns the statements that the liar can make from its state.
+    pub(super) fn possible(liar: &State) -> Vec<Self> {
+        let mut forgeries = vec![Self::Promotion, Self::Switchover, Self::ThirdParty];
+
+        if liar.recovery().history().epochs.len() > 1 {
+            forgeries.push(Self::Outdated);
+        }
+        forgeries
+    }
+
+    /// Returns whether a primary cannot tell this statement from a true claim of the liar.
+    pub(super) const fn is_credible_claim(self) -> bool {
+        matches!(self, Self::Promotion | Self::Switchover)
+    }
 
     pub(super) fn report(self, liar: &State) -> RoleReport {
         let own = liar.own_datacenter().expect("the liar is not initialized");
@@ -55,6 +70,12 @@ impl Forgery {
 
                 let history = extend_history(liar, &own, EpochCause::Switchover);
                 RoleReport { history, switchover: Some(switchover), ..RoleReport::default() }
+            }
+            Self::Outdated => {
+                let first = liar.recovery().history().epochs[0].clone();
+                let epochs = vec![Epoch { primary: own.name.clone(), cluster: own.cluster, ..first }];
+
+                RoleReport { history: PrimaryHistory { epochs }, ..RoleReport::default() }
             }
             Self::ThirdParty => {
                 let other = liar.federation().datacenters().find(|other| !other.is_primary);

@@ -56,8 +56,9 @@ impl ComposedOperator<'_> {
 
         let server = self.shared.members(liar).remove(0);
         let context = server.context().ok_or("the liar is not running".to_owned())?;
-        let forgery = self.choose(&Forgery::ALL).expect("there is no forgery");
-        let report = forgery.report(&context.replica.state().state);
+        let state = context.replica.state().state.clone();
+        let forgery = self.choose(&Forgery::possible(&state)).expect("there is no forgery");
+        let report = forgery.report(&state);
         let impostor = Impostor::new(&self.shared, &context, &report);
         let mut client = ReportsClient::new(StolenConnection::open(&self.shared, context, primary).await?.0);
         self.script.note(format!("lets {} forge the statement {forgery:?}", server.host));
@@ -71,7 +72,7 @@ impl ComposedOperator<'_> {
         self.run_impostor(&server, impostor).await;
         let statuses = self.statuses().await?;
         let is_fenced = statuses.iter().any(|status| status.datacenter == primary && !status.is_primary());
-        claims_gain_nothing::check_fencing(is_fenced, report.is_claim(), is_forbidden)?;
+        claims_gain_nothing::check_fencing(is_fenced, forgery.is_credible_claim(), is_forbidden)?;
         if is_fenced {
             self.shared.mark(CoveragePoint::ForgedClaimFenced);
         }
