@@ -32,13 +32,18 @@ impl Change {
 /// Whether each change is in effect on one server. A change is absent if the server has not answered for it.
 pub(crate) type Effects = BTreeMap<Change, bool>;
 
-#[derive(Default)]
 pub(crate) struct ChangeModel {
+    /// The datacenter below feature level 6, which cannot store a list of its lost writes.
+    older: Option<usize>,
     /// The datacenters in which each change was seen, and which have not been rolled back to before it.
     holders: BTreeMap<Change, BTreeSet<usize>>,
 }
 
 impl ChangeModel {
+    pub(crate) const fn new(older: Option<usize>) -> Self {
+        Self { older, holders: BTreeMap::new() }
+    }
+
     pub(crate) fn acknowledge(&mut self, change: Change) {
         self.holders.entry(change).or_default();
     }
@@ -57,7 +62,8 @@ impl ChangeModel {
 
     pub(crate) fn observe(&mut self, datacenter: usize, effects: &Effects) {
         for (change, holders) in &mut self.holders {
-            if effects.get(change) == Some(&true) {
+            let is_accountable = change.is_withdrawal() || self.older != Some(datacenter);
+            if is_accountable && effects.get(change) == Some(&true) {
                 holders.insert(datacenter);
             }
         }

@@ -1,6 +1,7 @@
 //! Invariant: after a minute without faults, at most one datacenter accepts global writes, or the status reports the
-//! conflict. A report is enough only if the histories of the primaries may have diverged, a claim may be refused, or a
-//! datacenter runs an older release. A primary on hold accepts no ordinary write, because it may have been replaced.
+//! conflict. A report is enough only if the histories of the primaries may have diverged, a claim may be refused, a
+//! datacenter runs an older release, or a stale primary does not know its successor and so cannot authenticate it. A
+//! primary on hold accepts no ordinary write, because it may have been replaced.
 //! Source: docs/internals/takeover.md, "Fencing".
 
 use std::{collections::BTreeSet, time::Duration};
@@ -32,9 +33,13 @@ impl HistoryModel {
 
     /// Records that a datacenter may have extended its history, by a promotion, a switchover or a federation token.
     pub(crate) fn extend(&mut self, datacenter: usize) {
-        self.is_ordered &= self.informed.as_ref().is_none_or(|informed| informed.contains(&datacenter));
+        self.is_ordered &= self.is_informed(datacenter);
         self.informed = Some(BTreeSet::from([datacenter]));
         self.epochs += 1;
+    }
+
+    fn is_informed(&self, datacenter: usize) -> bool {
+        self.informed.as_ref().is_none_or(|informed| informed.contains(&datacenter))
     }
 
     pub(crate) fn roll_back(&mut self, datacenter: usize) {
@@ -58,8 +63,18 @@ impl HistoryModel {
     }
 }
 
-/// Checks the datacenters that have acknowledged a global write as primaries.
-pub(crate) fn check(history: &HistoryModel, writers: &[usize], statuses: &[DatacenterStatus]) -> Result<(), Violation> {
+/// A datacenter that has acknowledged a global write as a primary.
+pub(crate) struct Writer {
+    pub(crate) datacenter: usize,
+    /// The datacenters that it lists as members.
+    pub(crate) members: Vec<usize>,
+}
+
+pub(crate) fn check(
+    history: &HistoryModel,
+    writers: &[Writer],
+    statuses: &[DatacenterStatus],
+) -> Result<(), Violation> {
     if writers.len() <= 1 {
         return Ok(());
     }
@@ -67,7 +82,12 @@ pub(crate) fn check(history: &HistoryModel, writers: &[usize], statuses: &[Datac
     let conflict = |reason: &str| {
         Err(violation(format!("{} datacenters accept global writes, {reason}: {}", writers.len(), describe(statuses))))
     };
-    if history.is_ordered {
+
+    let knows_all = |writer: &Writer| {
+        writers.iter().all(|other| other.datacenter == writer.datacenter || writer.members.contains(&other.datacenter))
+    };
+    let mut stale = writers.iter().filter(|writer| !history.is_informed(writer.datacenter));
+    if history.is_ordered && stale.all(knows_all) {
         return conflict("although one of them has succeeded the other");
     }
 
@@ -76,7 +96,7 @@ pub(crate) fn check(history: &HistoryModel, writers: &[usize], statuses: &[Datac
         status.reports_any(&CONFLICTS)
             || (history.has_replaced_server_ca && status.reports_any(&["handback_pending", "secondary_unreachable"]))
     };
-    if !statuses.iter().any(|status| writers.contains(&status.datacenter) && is_reported(status)) {
+    if !statuses.iter().any(|status| status.is_primary() && is_reported(status)) {
         return conflict("and none reports it");
     }
     Ok(())

@@ -1,5 +1,5 @@
 //! Invariant: an acknowledged global write is readable in the primary, or `changes_lost` has reported it. A write is
-//! exempt once rollbacks have removed it from every datacenter.
+//! exempt once rollbacks have removed it from every datacenter at feature level 6.
 //! Source: docs/runbooks/lost-changes.md.
 
 use super::change_model::{ChangeModel, Effects};

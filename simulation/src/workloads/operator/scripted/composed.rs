@@ -81,7 +81,7 @@ impl ScriptedOperator {
             leaves_switchovers: self.chance(2),
             script: self,
             composition,
-            changes: ChangeModel::default(),
+            changes: ChangeModel::new(composition.older),
             history: HistoryModel::new(composition.older.is_some()),
             unused_withdrawals: Vec::new(),
             policies: 0,

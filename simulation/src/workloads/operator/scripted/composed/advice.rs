@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::ComposedOperator;
+use super::{ComposedOperator, PATIENCE};
 use crate::{
     coverage::CoveragePoint,
     invariants::federation::{
@@ -83,6 +83,12 @@ impl ComposedOperator<'_> {
         let detached = find_detached(primary, statuses, symptoms);
         for datacenter in &detached {
             self.reattach(*datacenter, primary).await?;
+
+            // Below feature level 6, a primary that does not remember a promotion ignores the token, and must be kept.
+            if self.composition.older == Some(*datacenter) && self.is_still_primary(*datacenter).await? {
+                self.script.set_primary(*datacenter);
+                return Ok(());
+            }
         }
 
         // The runbooks retire servers and replace roots last, because every datacenter must receive the new root.
@@ -90,6 +96,12 @@ impl ComposedOperator<'_> {
             self.repair_trust(primary, statuses, symptoms).await?;
         }
         Ok(())
+    }
+
+    async fn is_still_primary(&mut self, datacenter: usize) -> Outcome<bool> {
+        sleep(PATIENCE).await;
+
+        Ok(self.statuses().await?[datacenter].is_primary())
     }
 
     /// Repairs the problems that need no decision about the primary.
@@ -155,8 +167,20 @@ impl ComposedOperator<'_> {
         }
 
         let chosen = &statuses[self.script.primary];
-        if symptoms.take_due(chosen, &["primary_unreachable", "datacenter_removed"], GRACE) {
-            self.promote(chosen.datacenter, true).await?;
+        if !symptoms.take_due(chosen, &["primary_unreachable", "datacenter_removed"], GRACE) {
+            return Ok(());
+        }
+
+        // Below feature level 6, the promotion's error advises stopping the primary, even if that is a secondary too.
+        let followed = self.datacenters().into_iter().find(|other| chosen.follows(*other));
+        let stopped = followed.filter(|_| self.composition.older.is_some());
+        if let Some(stopped) = stopped {
+            self.stop_datacenter(stopped).await;
+        }
+
+        self.promote(chosen.datacenter, true).await?;
+        if let Some(stopped) = stopped {
+            self.start_datacenter(stopped);
         }
         Ok(())
     }

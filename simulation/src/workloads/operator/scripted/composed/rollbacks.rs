@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::id::FeatureLevel;
 use carrack_server::backup::recover::UnlockedBackup;
-use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{ComposedOperator, outages::AbsentServer};
@@ -199,7 +198,7 @@ impl ComposedOperator<'_> {
         }
 
         let write = self.create_policy(datacenter).await;
-        let federation = self.script.request(datacenter, "GET", "/v1/carrack/federation", None).await?;
+        let members = self.members_of(datacenter).await?;
         if !self.is_primary_on_hold(datacenter).await? {
             return Ok(());
         }
@@ -208,7 +207,7 @@ impl ComposedOperator<'_> {
         if let Some(write) = write {
             return Err(one_primary_or_reported::violation(format!("{name} acknowledged {write:?} during its hold")));
         }
-        if federation["Datacenters"] == json!([]) {
+        if members.is_empty() {
             return Err(advice_converges::violation(format!("{name} is on hold, but knows no other datacenter")));
         }
         Ok(())

@@ -11,7 +11,7 @@ use crate::{
     invariants::federation::{
         advice_converges::{self, CONVERGES_WITHIN, common_primary},
         change_model::Effects,
-        one_primary_or_reported::{self, FENCED_WITHIN},
+        one_primary_or_reported::{self, FENCED_WITHIN, Writer},
         role_model::{DatacenterStatus, describe, primaries},
         withdrawal_survives, write_survives_or_is_reported,
     },
@@ -60,11 +60,21 @@ impl ComposedOperator<'_> {
         let mut writers = Vec::new();
         for primary in primaries(&statuses) {
             if self.create_policy(primary).await.is_some() {
-                writers.push(primary);
+                writers.push(Writer { datacenter: primary, members: self.members_of(primary).await? });
             }
             self.observe(primary).await?;
         }
         one_primary_or_reported::check(&self.history, &writers, &statuses)
+    }
+
+    /// Returns the other datacenters that `carrack federation list` shows in a datacenter.
+    pub(super) async fn members_of(&mut self, datacenter: usize) -> Outcome<Vec<usize>> {
+        let federation = self.script.request(datacenter, "GET", "/v1/carrack/federation", None).await?;
+        let entries = federation["Datacenters"].as_array().expect("the federation has no list of datacenters");
+
+        let mut members = self.datacenters();
+        members.retain(|member| entries.iter().any(|entry| entry["Name"] == datacenter_name(*member)));
+        Ok(members)
     }
 
     /// Repairs the reported problems until the federation is at rest, and returns its primary.
