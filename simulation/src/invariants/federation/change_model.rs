@@ -35,17 +35,30 @@ pub(crate) type Effects = BTreeMap<Change, bool>;
 pub(crate) struct ChangeModel {
     /// The datacenter below feature level 6, which cannot store a list of its lost writes.
     older: Option<usize>,
+    are_writes_exempt: bool,
     /// The datacenters in which each change was seen, and which have not been rolled back to before it.
     holders: BTreeMap<Change, BTreeSet<usize>>,
 }
 
 impl ChangeModel {
     pub(crate) const fn new(older: Option<usize>) -> Self {
-        Self { older, holders: BTreeMap::new() }
+        Self { older, are_writes_exempt: false, holders: BTreeMap::new() }
     }
 
     pub(crate) fn acknowledge(&mut self, change: Change) {
-        self.holders.entry(change).or_default();
+        if change.is_withdrawal() || !self.are_writes_exempt {
+            self.holders.entry(change).or_default();
+        }
+    }
+
+    /// Ignores new writes after an undeclared rollback. A stale primary then reuses revisions without knowing it, so no
+    /// datacenter can tell its writes from those that its successor has inherited.
+    pub(crate) const fn exempt_writes(&mut self) {
+        self.are_writes_exempt = true;
+    }
+
+    pub(crate) const fn resume_writes(&mut self) {
+        self.are_writes_exempt = false;
     }
 
     /// Exempts the writes whose loss a datacenter has reported, and returns whether there were any.

@@ -10,7 +10,9 @@ use super::role_model::{DatacenterStatus, describe};
 use crate::world::shared::Violation;
 
 const NAME: &str = "one_primary_or_reported";
-pub(crate) const FENCED_WITHIN: Duration = Duration::from_secs(60);
+const FENCED_WITHIN: Duration = Duration::from_secs(60);
+/// A primary reports a secondary as unreachable after 90 s.
+const LOST_CONTACT_REPORTED_WITHIN: Duration = Duration::from_secs(100);
 
 /// The problems that report a second primary.
 pub(crate) const CONFLICTS: [&str; 2] = ["second_primary", "promotion_refused"];
@@ -22,13 +24,13 @@ pub(crate) struct HistoryModel {
     /// The number of changes of roles so far.
     pub(crate) epochs: usize,
     is_ordered: bool,
-    /// Whether a server CA was replaced, so that a rolled-back datacenter may be unable to authenticate the others.
-    has_replaced_server_ca: bool,
+    /// Whether a datacenter may run with server certificates or a server CA that the others no longer accept.
+    may_fail_authentication: bool,
 }
 
 impl HistoryModel {
     pub(crate) const fn new(has_older_release: bool) -> Self {
-        Self { informed: None, epochs: 0, is_ordered: !has_older_release, has_replaced_server_ca: false }
+        Self { informed: None, epochs: 0, is_ordered: !has_older_release, may_fail_authentication: false }
     }
 
     /// Records that a datacenter may have extended its history, by a promotion, a switchover or a federation token.
@@ -36,6 +38,11 @@ impl HistoryModel {
         self.is_ordered &= self.is_informed(datacenter);
         self.informed = Some(BTreeSet::from([datacenter]));
         self.epochs += 1;
+    }
+
+    /// Returns how long a second primary may stay unfenced and unreported.
+    pub(crate) const fn conflict_limit(&self) -> Duration {
+        if self.may_fail_authentication { LOST_CONTACT_REPORTED_WITHIN } else { FENCED_WITHIN }
     }
 
     fn is_informed(&self, datacenter: usize) -> bool {
@@ -56,10 +63,11 @@ impl HistoryModel {
         }
     }
 
-    /// Records the revocation of a server, after which its datacenter's claims are refused until its CA is replaced.
-    pub(crate) const fn revoke_server(&mut self) {
+    /// Records the revocation of a server, or the return of servers that a recovery has replaced. Their datacenter's
+    /// claims may then be refused.
+    pub(crate) const fn distrust_servers(&mut self) {
         self.is_ordered = false;
-        self.has_replaced_server_ca = true;
+        self.may_fail_authentication = true;
     }
 }
 
@@ -91,15 +99,19 @@ pub(crate) fn check(
         return conflict("although one of them has succeeded the other");
     }
 
-    // Datacenters that cannot authenticate each other can report only the missing contact.
-    let is_reported = |status: &DatacenterStatus| {
-        status.reports_any(&CONFLICTS)
-            || (history.has_replaced_server_ca && status.reports_any(&["handback_pending", "secondary_unreachable"]))
-    };
-    if !statuses.iter().any(|status| status.is_primary() && is_reported(status)) {
+    if !is_conflict_reported(history, statuses) {
         return conflict("and none reports it");
     }
     Ok(())
+}
+
+fn is_conflict_reported(history: &HistoryModel, statuses: &[DatacenterStatus]) -> bool {
+    // Datacenters that cannot authenticate each other can report only the missing contact.
+    let is_reported = |status: &DatacenterStatus| {
+        status.reports_any(&CONFLICTS)
+            || (history.may_fail_authentication && status.reports_any(&["handback_pending", "secondary_unreachable"]))
+    };
+    statuses.iter().any(|status| status.is_primary() && is_reported(status))
 }
 
 pub(crate) fn violation(text: String) -> Violation {

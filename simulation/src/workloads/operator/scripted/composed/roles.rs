@@ -112,7 +112,7 @@ impl ComposedOperator<'_> {
         // The request can take effect even if it fails, so the server never returns.
         self.absent = None;
         self.revoked.push(server.host.clone());
-        self.history.revoke_server();
+        self.history.distrust_servers();
 
         let body = json!({"Datacenter": datacenter_name(server.datacenter), "NodeName": server.name});
         self.try_request(self.script.primary, "PUT", "/v1/carrack/ca/server-revocation", Some(body)).await;

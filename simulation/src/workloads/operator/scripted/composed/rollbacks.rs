@@ -26,6 +26,8 @@ struct RestorePoint<T> {
     data: T,
     effects: Effects,
     epochs: usize,
+    /// See [`RestorePoints::recoveries`].
+    recoveries: usize,
 }
 
 /// A copy of the data directory of each server of a datacenter.
@@ -36,6 +38,8 @@ type Copies = Arc<[(Arc<Server>, DiskImage)]>;
 pub(super) struct RestorePoints {
     backups: Vec<RestorePoint<Arc<UnlockedBackup>>>,
     copies: Vec<RestorePoint<Copies>>,
+    /// How often the datacenter was recovered from a backup. Each recovery replaces all of its servers.
+    recoveries: usize,
 }
 
 impl ComposedOperator<'_> {
@@ -66,8 +70,9 @@ impl ComposedOperator<'_> {
         let copies = self.servers(datacenter).into_iter().map(copy).collect();
 
         let points = self.restore_points.entry(datacenter).or_default();
-        points.backups.push(RestorePoint { data: backup, effects: effects.clone(), epochs });
-        points.copies.push(RestorePoint { data: copies, effects, epochs });
+        let recoveries = points.recoveries;
+        points.backups.push(RestorePoint { data: backup, effects: effects.clone(), epochs, recoveries });
+        points.copies.push(RestorePoint { data: copies, effects, epochs, recoveries });
         Ok(())
     }
 
@@ -111,7 +116,13 @@ impl ComposedOperator<'_> {
 
         // An only server has no peer that would refuse its copy, so its operator can omit `--all-restored`.
         let is_declared = point.data.len() > 1 || !self.script.chance(4);
-        self.has_unrecorded_rollback |= !is_declared;
+        if !is_declared {
+            self.has_unrecorded_rollback = true;
+            self.changes.exempt_writes();
+        }
+        if point.recoveries < self.restore_points[&datacenter].recoveries {
+            self.history.distrust_servers();
+        }
 
         let name = datacenter_name(datacenter);
         self.script.note(format!("restores copies of {name} from epoch {}, declared: {is_declared}", point.epochs));
@@ -141,6 +152,7 @@ impl ComposedOperator<'_> {
         let index = point.data.head.index;
         self.script.note(format!("recovers {} from index {index}, epoch {}", server.host, point.epochs));
         self.destroy(datacenter).await;
+        self.restore_points.entry(datacenter).or_default().recoveries += 1;
 
         // `snapshot recover` writes the newest feature level, so it cannot simulate an older release.
         server.install(FeatureLevel::SUPPORTED);

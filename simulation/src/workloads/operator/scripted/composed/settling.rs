@@ -11,7 +11,7 @@ use crate::{
     invariants::federation::{
         advice_converges::{self, CONVERGES_WITHIN, common_primary},
         change_model::Effects,
-        one_primary_or_reported::{self, FENCED_WITHIN, Writer},
+        one_primary_or_reported::{self, Writer},
         role_model::{DatacenterStatus, describe, primaries},
         withdrawal_survives, write_survives_or_is_reported,
     },
@@ -46,7 +46,7 @@ impl ComposedOperator<'_> {
 
     /// Gives carrack a minute to fence the stale primaries without the operator.
     async fn wait_for_one_primary(&mut self) -> Outcome {
-        let deadline = Instant::now() + FENCED_WITHIN;
+        let deadline = Instant::now() + self.history.conflict_limit();
 
         let mut statuses = self.statuses().await?;
         while primaries(&statuses).len() > 1 && Instant::now() < deadline {
@@ -90,6 +90,7 @@ impl ComposedOperator<'_> {
             }
 
             if let Some(primary) = common_primary(&statuses).filter(|_| self.are_healthy(&statuses)) {
+                self.changes.resume_writes();
                 let since = *healthy_since.get_or_insert_with(Instant::now);
                 match self.check_at_rest(primary).await {
                     Ok(()) => return Ok(primary),
