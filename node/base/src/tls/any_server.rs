@@ -6,7 +6,10 @@ use std::{io, sync::Arc};
 use carrack_authority::{time::Timestamp, x509::ServerId};
 use carrack_ports::BoxedStream;
 use rustls::pki_types::CertificateDer;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    time::timeout,
+};
 use tokio_rustls::TlsConnector;
 
 use super::{
@@ -14,7 +17,7 @@ use super::{
     client::{placeholder_server_name, timed_out},
     clock::TlsClock,
     config::{Alpn, client, mutual_client},
-    error::explain,
+    error::{explain, explain_wan_rejection},
     identity::ServerIdentity,
     peer::{Acceptance, PeerRefusal, VerifiedServer},
     peer_policy::{PeerRule, PeerSide, Verifier},
@@ -81,6 +84,16 @@ pub async fn probe_unverified_server_id(
     let connector =
         TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(UnverifiedServerRule)), clock, Alpn::Http2, None)));
     connect_unverified(network, &connector, address).await.map(|(_, id)| id)
+}
+
+/// Waits for the first bytes from another datacenter's WAN port. In TLS 1.3, a client learns only then that the server
+/// has rejected its certificate. In that case the error contains a [`TlsFailure`](super::error::TlsFailure).
+pub async fn confirm_wan_connection(stream: BoxedStream) -> io::Result<BoxedStream> {
+    let mut stream = BufReader::new(stream);
+
+    let first_bytes = timeout(HANDSHAKE_TIMEOUT, stream.fill_buf()).await.map_err(timed_out)?;
+    first_bytes.map_err(explain_wan_rejection)?;
+    Ok(Box::new(stream))
 }
 
 async fn connect_unverified(

@@ -7,11 +7,11 @@ use carrack_authority::{
     id::NodeId,
     plan::renew::RECHECK_INTERVAL,
     recovery::takeover::{GenerationCertificate, LostServers},
-    x509::ServerId,
 };
 use carrack_base::{
     grpc_client::{connect, failure_reason},
     log,
+    tls::{any_server::confirm_wan_connection, error::TlsFailure},
 };
 use carrack_federation::{
     ports::PortError,
@@ -105,17 +105,25 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
 
     let dialer = context.cluster.peer_discovery.dialer.clone();
     let address = address.to_owned();
+    let is_wan = matches!(lost, LostServers::Primary(..));
     let dial = move || {
         let dialer = dialer.clone();
         let address = address.clone();
         async move {
-            match dialer.dial_unverified(&address).await? {
-                (stream, ServerId { cluster: found, node, .. }) if found == cluster && node < first_node => Ok(stream),
-                (_, other) => Err(io::Error::other(format!("another server, {other}, now has this address"))),
+            let (stream, server) = dialer.dial_unverified(&address).await?;
+            if server.cluster != cluster || server.node >= first_node {
+                return Err(io::Error::other(format!("another server, {server}, now has this address")));
             }
+            if is_wan { confirm_wan_connection(stream).await } else { Ok(stream) }
         }
     };
-    let channel = connect(|endpoint| endpoint, dial).await.map_err(NoticeError::Connect)?;
+    let connected = connect(|endpoint| endpoint, dial).await;
+
+    // Two primaries that have removed each other can exchange no claim, so this rejection is the only sign of them.
+    if connected.as_ref().is_err_and(|error| matches!(TlsFailure::find(error), Some(TlsFailure::NotFederated))) {
+        context.status.reports.refused_claims.record_sent(lost);
+    }
+    let channel = connected.map_err(NoticeError::Connect)?;
 
     let result = match lost {
         LostServers::Own(certificate) => {

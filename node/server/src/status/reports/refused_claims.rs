@@ -74,8 +74,8 @@ impl RefusedClaims {
 
         Some(format!(
             "the old primary `{name}` has refused this datacenter's promotion, so both act as the primary. Run \
-             `carrack status` in `{name}` for the reason. Keep one primary, and reattach the other to it \
-             (docs/runbooks/reattach.md)"
+             `carrack status` in `{name}` for the reason. If it shows none, `{name}` no longer lists this datacenter. \
+             Keep one primary, and reattach the other to it (docs/runbooks/reattach.md)"
         ))
     }
 
