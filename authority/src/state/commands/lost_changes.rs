@@ -29,8 +29,13 @@ impl State {
     pub fn inheritance(&self) -> Inheritance {
         let Some(own) = self.cluster.identity().map(|own| own.id) else { return Inheritance::default() };
 
-        let rollback = self.recovery.rollback().and_then(|rollback| rollback.position.clone());
-        let mut positions = vec![rollback.unwrap_or_else(|| LogPosition::at_end(own))];
+        // A datacenter that was rolled back to a secondary may have lost all that it wrote as a primary.
+        let own_position = match self.recovery.rollback() {
+            Some(rollback) => rollback.position.clone().unwrap_or_else(|| LogPosition::new(own, |_| Revision(0))),
+            None => LogPosition::at_end(own),
+        };
+
+        let mut positions = vec![own_position];
         for inherited in self.recovery.history().epochs.iter().rev().filter_map(|epoch| epoch.inherited.as_ref()) {
             if positions.iter().all(|later| later.cluster != inherited.cluster) {
                 positions.push(inherited.clone());

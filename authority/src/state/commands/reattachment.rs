@@ -103,7 +103,12 @@ impl State {
             check_primary(primary, &own.datacenter, &own.id)?;
         }
 
-        let copy = self.position_of_tables(&primary.name).filter(|_| self.cluster.supports(PRIMARY_HISTORY));
+        let mut copy = self.position_of_tables(&primary.name).filter(|_| self.cluster.supports(PRIMARY_HISTORY));
+        if let Some(copy) = copy.as_mut().filter(|copy| copy.cluster == primary.cluster) {
+            // The primary may need to admit this datacenter again because of a rollback that it does not know about.
+            *copy = LogPosition::at_end(primary.cluster);
+        }
+
         let was_primary = self.cluster.primary().is_none();
         if was_primary {
             for name in Vec::from_iter(self.federation.datacenter_names().cloned()) {
