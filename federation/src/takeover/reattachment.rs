@@ -130,11 +130,15 @@ impl Reattachment<'_> {
         }
 
         let is_superseded = state.cluster().identity().is_some_and(|own| superseded.contains(&own.id));
+        // A federation with an older release has no history, and a switchover there leaves no other trace.
+        let is_member =
+            state.federation().datacenter(&primary.name).is_some_and(|member| member.cluster == primary.cluster);
+
         // The operator's token overrides the histories. The issuer need not be known here, and this datacenter need not
         // remember the promotion that made it a second primary.
         let steps_down = state.cluster().primary().is_none()
             && state.cluster().supports(PRIMARY_HISTORY)
-            && (is_superseded || state.recovery().history().last_handover().is_some());
+            && (is_superseded || is_member || state.recovery().history().last_handover().is_some());
 
         match state.cluster().require(TAKEOVER).map(|()| state.check_may_reattach()) {
             Ok(Ok(())) => {}
