@@ -1,6 +1,7 @@
 //! `carrack ca dismiss`: stops `carrack status` from reporting a warning or a party.
 
 use carrack_client::{
+    backup::LostChanges,
     ca::{DismissalRequest, PartyDismissalRequest},
     endpoints,
 };
@@ -79,11 +80,26 @@ impl DismissArguments {
         };
 
         let mut losses = vec![client.send(request()).await?.value];
+        let mut failure = None;
         for datacenter in losses[0].other_datacenters.clone() {
-            losses.push(client.send(request().query("dc", &datacenter)).await?.value);
+            match client.send(request().query("dc", &datacenter)).await {
+                Ok(response) => losses.push(response.value),
+                Err(error) => {
+                    output.note(&format!("{} keeps its list; repeat the command for it", visible(&datacenter)));
+                    failure = Some(error);
+                }
+            }
         }
 
+        // A dismissed list is gone, so it is printed even if another datacenter has failed.
         losses.retain(|lost| lost.count > 0);
+        if failure.is_none() || !losses.is_empty() {
+            self.print_lost_changes(&losses, output)?;
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    fn print_lost_changes(&self, losses: &[LostChanges], output: &mut Output<'_>) -> Result<(), CliError> {
         if output.format() == Format::Json {
             return output.json(&json!({ "Dismissed": !self.plan, "Datacenters": losses }));
         }
@@ -91,7 +107,7 @@ impl DismissArguments {
             return output.line("Nothing to dismiss: no lost changes are recorded.");
         }
 
-        for lost in &losses {
+        for lost in losses {
             let heading = if self.plan { "Lost" } else { "Dismissed" };
             output.line(&format!("{heading} in {}:", visible(&lost.datacenter)))?;
             lost.changes.iter().try_for_each(|change| output.line(&format!("  {}", visible(change))))?;

@@ -118,6 +118,31 @@ fn a_survivor_regains_withdrawals_and_safeguards_and_other_changes_are_listed() 
 }
 
 #[test]
+fn a_dismissal_prints_the_lists_that_it_erases_although_a_secondary_is_down() {
+    let operator = Operator::new();
+    let mut dc1 = operator.form(1);
+    let [mut dc2, mut dc3] = ["dc2", "dc3"].map(|name| Cluster::builder(1).secondary(name, &dc1).form());
+    wait_for_history(&dc1);
+
+    let backup = operator.save(&dc1, "dc1.snap");
+    create_policy(&dc1, &dc2, "late");
+    wait::until("the policy to replicate", || dc3.client().read("/v1/acl/policy/name/late"));
+    recover(&mut dc1, &operator, &backup, "recovered");
+
+    for secondary in [&mut dc2, &mut dc3] {
+        secondary.servers[0].kill();
+        secondary.servers[0].flags.extend(["--server-address".to_owned(), dc1.any().grpc.to_string()]);
+        secondary.servers[0].start(Start::Again);
+    }
+    wait_for_problems(&dc1, |problems| problems.matches("the creation of the policy `late`").count() == 2);
+
+    dc2.kill_all();
+    let dismissal = dc1.carrack(&["ca", "dismiss", "--lost-changes"]);
+    expect_failure(&dismissal, "dc2 keeps its list");
+    assert_eq!(dismissal.output, "Dismissed in dc3:\n  the creation of the policy `late`\n");
+}
+
+#[test]
 fn a_survivor_creates_no_credential_before_its_wait_for_a_dead_secondary_ends() {
     let mut dc1 = Cluster::builder(1).form();
     let mut dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
