@@ -25,7 +25,7 @@ pub(crate) struct HistoryModel {
     pub(crate) epochs: usize,
     is_ordered: bool,
     /// Whether a datacenter may run with server certificates or a server CA that the others no longer accept.
-    may_fail_authentication: bool,
+    pub(crate) may_fail_authentication: bool,
 }
 
 impl HistoryModel {

@@ -194,15 +194,19 @@ impl ComposedOperator<'_> {
 
         let Some(switchover) = self.try_request(fenced.datacenter, "GET", STATUS_PATH, None).await else { return };
         if switchover.json()["Phase"] == "fenced" {
-            // From feature level 6, the servers end a switchover without the operator.
-            let ends_by_itself = self.composition.older.is_none() && successor.follows(fenced.datacenter);
+            // From feature level 6, the servers end a switchover without the operator, if they can reach each other.
+            let is_connected = successor.follows(fenced.datacenter) && !self.history.may_fail_authentication;
+            let ends_by_itself = self.composition.older.is_none() && is_connected;
             if (ends_by_itself && self.leaves_switchovers) || self.repeat_switchover(fenced.datacenter).await {
                 return;
             }
         }
 
-        // No operator has promoted the successor, or it has been rolled back since.
+        // No operator has promoted the successor, or it has been rolled back since. A running target of a switchover
+        // cannot be removed.
+        self.stop_datacenter(successor.datacenter).await;
         self.remove_datacenter(successor.datacenter, fenced.datacenter).await;
+        self.start_datacenter(successor.datacenter);
     }
 
     async fn repair_trust(
