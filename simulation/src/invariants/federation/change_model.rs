@@ -33,16 +33,16 @@ impl Change {
 pub(crate) type Effects = BTreeMap<Change, bool>;
 
 pub(crate) struct ChangeModel {
-    /// The datacenter below feature level 6, which cannot store a list of its lost writes.
-    older: Option<usize>,
+    /// Lost writes are listed only if the datacenter that loses them and its primary both have feature level 6.
+    has_older_release: bool,
     are_writes_exempt: bool,
     /// The datacenters in which each change was seen, and which have not been rolled back to before it.
     holders: BTreeMap<Change, BTreeSet<usize>>,
 }
 
 impl ChangeModel {
-    pub(crate) const fn new(older: Option<usize>) -> Self {
-        Self { older, are_writes_exempt: false, holders: BTreeMap::new() }
+    pub(crate) const fn new(has_older_release: bool) -> Self {
+        Self { has_older_release, are_writes_exempt: false, holders: BTreeMap::new() }
     }
 
     pub(crate) fn acknowledge(&mut self, change: Change) {
@@ -62,7 +62,7 @@ impl ChangeModel {
     }
 
     /// Exempts the writes whose loss a datacenter has reported, and returns whether there were any.
-    pub(crate) fn forget_reported(&mut self, entries: &[&str]) -> bool {
+    pub(crate) fn forget_reported(&mut self, entries: &[String]) -> bool {
         let count = self.holders.len();
 
         self.holders.retain(|change, _| !entries.iter().any(|entry| change.is_described_by(entry)));
@@ -75,7 +75,7 @@ impl ChangeModel {
 
     pub(crate) fn observe(&mut self, datacenter: usize, effects: &Effects) {
         for (change, holders) in &mut self.holders {
-            let is_accountable = change.is_withdrawal() || self.older != Some(datacenter);
+            let is_accountable = change.is_withdrawal() || !self.has_older_release;
             if is_accountable && effects.get(change) == Some(&true) {
                 holders.insert(datacenter);
             }

@@ -1,6 +1,6 @@
 //! Invariant: an acknowledged global write is readable in the primary, or `changes_lost` has reported it. A write is
-//! exempt once rollbacks have removed it from every datacenter at feature level 6, or if it falls between an
-//! undeclared rollback and the repair of the federation.
+//! exempt once rollbacks have removed it from every datacenter, if it falls between an undeclared rollback and the
+//! repair of the federation, or if a datacenter is below feature level 6.
 //! Source: docs/runbooks/lost-changes.md.
 
 use super::change_model::{ChangeModel, Effects};

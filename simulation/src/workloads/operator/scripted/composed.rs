@@ -81,7 +81,7 @@ impl ScriptedOperator {
             leaves_switchovers: self.chance(2),
             script: self,
             composition,
-            changes: ChangeModel::new(composition.older),
+            changes: ChangeModel::new(composition.older.is_some()),
             history: HistoryModel::new(composition.older.is_some()),
             unused_withdrawals: Vec::new(),
             policies: 0,

@@ -2,12 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{ComposedOperator, PATIENCE};
+use super::{ComposedOperator, PATIENCE, changes::LOST_CHANGES};
 use crate::{
-    coverage::CoveragePoint,
     invariants::federation::{
         change_model::Change,
         one_primary_or_reported::CONFLICTS,
@@ -24,37 +23,45 @@ const GRACE: Duration = Duration::from_secs(40);
 /// The same for a problem that only an operator resolves. It keeps the operator from repeating a running repair.
 const REACTION: Duration = Duration::from_secs(5);
 
-const LOST_CHANGES: &str = "/v1/carrack/lost-changes";
-
 /// The problems for which the manual advises replacing the active root and revoking the others.
 const ROOT_PROBLEMS: [&str; 5] =
     ["root_compromised", "revoked_issuer_trusted", "cross_signatures_unknown", "root_key_lost", "roots_refused"];
 
-/// The current problems of each datacenter, with the time when they appeared or were last repaired.
+/// What the operator has seen in the statuses.
 #[derive(Default)]
-pub(super) struct Symptoms(BTreeMap<(usize, String), Instant>);
+pub(super) struct Symptoms {
+    /// The current problems of each datacenter, with the time when they appeared or were last repaired.
+    problems: BTreeMap<(usize, String), Instant>,
+    primaries: Vec<usize>,
+}
 
 impl Symptoms {
     /// Returns whether a problem has appeared or ended.
     pub(super) fn update(&mut self, statuses: &[DatacenterStatus]) -> bool {
+        // A new primary may resolve the problems without the operator.
+        if self.primaries != primaries(statuses) {
+            self.primaries = primaries(statuses);
+            self.problems.clear();
+        }
+
         let mut current = BTreeMap::new();
         for status in statuses {
             for problem in &status.response.problem_details {
                 let key = (status.datacenter, problem.code.clone());
-                let since = self.0.get(&key).copied().unwrap_or_else(Instant::now);
+                let since = self.problems.get(&key).copied().unwrap_or_else(Instant::now);
                 current.insert(key, since);
             }
         }
 
-        let has_changed = current != self.0;
-        self.0 = current;
+        let has_changed = current != self.problems;
+        self.problems = current;
         has_changed
     }
 
     /// Returns whether one of these problems has lasted for `duration`. If so, their time starts again.
     fn take_due(&mut self, status: &DatacenterStatus, codes: &[&str], duration: Duration) -> bool {
         let mut is_due = false;
-        for ((datacenter, code), since) in &mut self.0 {
+        for ((datacenter, code), since) in &mut self.problems {
             if *datacenter == status.datacenter && codes.contains(&code.as_str()) && since.elapsed() >= duration {
                 *since = Instant::now();
                 is_due = true;
@@ -128,15 +135,9 @@ impl ComposedOperator<'_> {
     }
 
     async fn dismiss_lost_changes(&mut self, datacenter: usize) {
-        let Some(listed) = self.try_request(datacenter, "GET", LOST_CHANGES, None).await else { return };
-        let listed = listed.json();
-        self.script.note(format!("reads the lost changes {listed}"));
+        let Some(leader) = self.shared.oldest_leader(datacenter) else { return };
 
-        let entries: Vec<_> = listed["Changes"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        if self.changes.forget_reported(&entries) {
-            self.shared.mark(CoveragePoint::LostChangeReported);
-        }
-        if !entries.is_empty() {
+        if self.read_lost_changes(&leader).await {
             self.try_request(datacenter, "DELETE", LOST_CHANGES, None).await;
         }
     }

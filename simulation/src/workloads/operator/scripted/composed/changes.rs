@@ -2,7 +2,7 @@
 
 use std::{ops::Not, time::Duration};
 
-use carrack_client::federation::FederationResponse;
+use carrack_client::{backup::LostChanges, federation::FederationResponse};
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::ComposedOperator;
 use crate::{
     client::{ApiRequest, ApiResponse},
+    coverage::CoveragePoint,
     invariants::federation::{
         change_model::{Change, Effects},
         withdrawal_survives,
@@ -21,6 +22,8 @@ use crate::{
     },
     world::PRIMARY,
 };
+
+pub(super) const LOST_CHANGES: &str = "/v1/carrack/lost-changes";
 
 /// The number of tokens, and of leaves, that the operator can withdraw.
 const CREDENTIALS: usize = 4;
@@ -127,7 +130,27 @@ impl ComposedOperator<'_> {
 
         withdrawal_survives::check_kept(&self.changes, datacenter, &effects)?;
         self.changes.observe(datacenter, &effects);
+
+        // A rollback of this datacenter may erase its list before the operator acts on the status.
+        if effects.values().any(|is_in_effect| !is_in_effect) {
+            self.read_lost_changes(&leader).await;
+        }
         Ok(effects)
+    }
+
+    /// Exempts the writes that a server lists as lost, and returns whether its list has any entry.
+    pub(super) async fn read_lost_changes(&mut self, host: &str) -> bool {
+        let Some(response) = self.read(host, LOST_CHANGES).await else { return false };
+        let listed: LostChanges = serde_json::from_slice(&response.body).expect("failed to parse the lost changes");
+        if listed.changes.is_empty() {
+            return false;
+        }
+
+        if self.changes.forget_reported(&listed.changes) {
+            self.script.note(format!("reads from {host} that it has lost {}", listed.changes.join(", ")));
+            self.shared.mark(CoveragePoint::LostChangeReported);
+        }
+        true
     }
 
     /// Reads which changes are in effect on a server. `query` selects the consistency of the reads.
