@@ -4,7 +4,9 @@
 use crate::{
     command::Command,
     id::NodeId,
+    levels::PRIMARY_HISTORY,
     outcome::{Outcome, Rejection, WatchKey},
+    recovery::switchover::SwitchoverPhase,
     roots::root::Ca,
     spiffe::Name,
     state::{ApplyContext, State},
@@ -25,11 +27,19 @@ impl State {
             return self.decide(change, proposer, command);
         };
 
-        if self.has_global_effects(change, proposer, command) {
+        if !self.is_reseal_after_fencing(command) && self.has_global_effects(change, proposer, command) {
             return Err(Rejection::WritesFrozen { to: switchover.to.clone() });
         }
 
         self.decide(change, proposer, command)
+    }
+
+    /// A recovery of a fenced primary must seal the root keys to its new server. The target already has every write,
+    /// and sealed keys are not replicated.
+    fn is_reseal_after_fencing(&self, command: &Command) -> bool {
+        matches!(command, Command::ResealRoot { .. })
+            && self.cluster.supports(PRIMARY_HISTORY)
+            && self.recovery.switchover_in(SwitchoverPhase::Fenced).is_some()
     }
 
     /// Returns whether the command would change global data if it were applied next.
