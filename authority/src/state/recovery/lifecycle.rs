@@ -101,8 +101,13 @@ impl RecoveryState {
         federation: &FederationState,
         reattachment: &Reattachment,
     ) {
-        let position =
-            if reattachment.is_successor { self.replica_position(federation) } else { ReplicaPosition::default() };
+        // A datacenter that has never replicated from its former primary has a position in an even earlier log.
+        let former = cluster.primary().and_then(|name| federation.datacenter(name)).map(|former| former.cluster);
+        let has_skipped_primary = former != Some(reattachment.primary.cluster)
+            && reattachment.copy.as_ref().is_some_and(|copy| former != Some(copy.cluster));
+
+        let is_comparable = reattachment.is_successor && !has_skipped_primary;
+        let position = if is_comparable { self.replica_position(federation) } else { ReplicaPosition::default() };
 
         let Self {
             switchover,
