@@ -130,15 +130,17 @@ impl ScriptedOperator {
         self.expect_refusal(attempt, "promote").await?;
 
         self.perform_with_crash(attempt, "fence").await?;
-        self.expect_refusal(attempt, "abandon").await?;
-
-        // An interrupted command starts again with the first step.
-        for step in ["freeze", "verify", "fence"] {
-            self.perform(attempt, step).await?;
+        if self.chance(3) && self.try_step(attempt, "abandon").await.is_ok() {
+            self.expect_refusal(attempt, "promote").await?;
         }
 
-        self.perform_with_crash(attempt, "promote").await?;
+        self.repeat_until_promoted(attempt).await?;
         self.set_primary(attempt.to);
+
+        // The target has not declined, so this must not make the old primary resume.
+        if let Err(refusal) = self.try_step(attempt, "abandon").await {
+            self.note(format!("cannot abandon the switchover: {refusal}"));
+        }
 
         for secondary in self.secondaries() {
             self.crash_leader_soon(secondary);
@@ -152,13 +154,60 @@ impl ScriptedOperator {
         Ok(())
     }
 
+    /// Repeats the command from its first step, because the target may have declined an attempt that took too long.
+    async fn repeat_until_promoted(&mut self, attempt: &mut Attempt) -> Outcome {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let mut must_crash = true;
+
+        loop {
+            let Err(failure) = self.try_all_steps(attempt, &mut must_crash).await else { return Ok(()) };
+            if Instant::now() > deadline {
+                return Err(failure.into());
+            }
+
+            // The promotion may have been committed without a response.
+            let status = self.request(attempt.to, "GET", STATUS_PATH, None).await?;
+            if status["Primary"] == datacenter_name(attempt.to) {
+                return self.perform(attempt, "promote").await;
+            }
+            self.pause(2).await;
+        }
+    }
+
+    async fn try_all_steps(&mut self, attempt: &mut Attempt, must_crash: &mut bool) -> Result<(), String> {
+        for step in ["freeze", "verify", "fence"] {
+            self.try_step(attempt, step).await?;
+        }
+
+        if std::mem::take(must_crash) {
+            self.disturb_next_step(attempt).await;
+        }
+        self.try_step(attempt, "promote").await
+    }
+
+    /// Sends the request for a step once.
+    async fn try_step(&mut self, attempt: &Attempt, step: &str) -> Result<(), String> {
+        let (datacenter, path, body) = attempt.request(step);
+
+        let response = self.operator.call(datacenter, "PUT", path, body).await?;
+        if !response.is_success() {
+            return Err(format!("the step `{step}` fails with {} {}", response.status, response.text()));
+        }
+
+        self.note(format!("completes the step `{step}`"));
+        Ok(())
+    }
+
     async fn perform_with_crash(&mut self, attempt: &mut Attempt, step: &str) -> Outcome {
+        self.disturb_next_step(attempt).await;
+        self.perform(attempt, step).await
+    }
+
+    async fn disturb_next_step(&mut self, attempt: &mut Attempt) {
         self.try_write(attempt).await;
 
         let victim = if self.chance(2) { attempt.from } else { attempt.to };
         self.crash_leader_soon(victim);
-
-        self.perform(attempt, step).await
     }
 
     async fn perform(&mut self, attempt: &Attempt, step: &str) -> Outcome {
@@ -178,7 +227,7 @@ impl ScriptedOperator {
         Ok(())
     }
 
-    pub(super) fn crash_leader_soon(&mut self, datacenter: usize) {
+    fn crash_leader_soon(&mut self, datacenter: usize) {
         let shared = self.shared.clone();
         let delay = Duration::from_millis(self.operator.random.random_range(0..CRASH_DELAY_MILLIS_MAX));
 
