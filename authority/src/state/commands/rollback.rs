@@ -43,6 +43,12 @@ impl State {
     /// Returns the position of a primary's tables in its own log, ignoring the entries after `last_index`.
     pub(super) fn own_log_position(&self, last_index: Revision) -> Option<LogPosition> {
         let own = self.cluster.identity().filter(|_| self.cluster.primary().is_none())?;
-        Some(LogPosition::new(own.id, |table| self.revisions.table_revision(table).min(last_index)))
+
+        // A survivor appends its new membership first, at the index of the first lost entry.
+        let last_shared = Revision(last_index.0.saturating_sub(1));
+        Some(LogPosition::new(own.id, |table| {
+            let revision = self.revisions.table_revision(table);
+            if revision <= last_index { revision } else { last_shared }
+        }))
     }
 }
