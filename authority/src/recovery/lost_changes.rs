@@ -47,6 +47,8 @@ pub enum LostKind {
     Halt,
     ForbiddenPromotion,
     Datacenter,
+    /// A root that was activated after the state to which the primary has returned.
+    Root,
     CaConfig,
     Intention,
     Policy,
@@ -56,7 +58,7 @@ pub enum LostKind {
     FederatedBundle,
 }
 
-/// What the resynchronization did to the record.
+/// The effect of the resynchronization on the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LostEffect {
     Recreated,
@@ -78,6 +80,9 @@ impl fmt::Display for LostChange {
             LostKind::Halt => f.write_str("the halt"),
             LostKind::ForbiddenPromotion => write!(f, "the ban on the promotion of `{name}`"),
             LostKind::Datacenter => write!(f, "the removal of the datacenter `{name}`"),
+            LostKind::Root => {
+                write!(f, "the rotation to the root {name} (renew the certificates under it that no agent manages)")
+            }
             LostKind::CaConfig => write!(f, "{change} the CA configuration"),
             LostKind::Intention => write!(f, "{change} the intention `{name}`"),
             LostKind::Policy => write!(f, "{change} the policy `{name}`"),

@@ -51,6 +51,11 @@ pub(crate) fn declare_rollback(state: &mut State) {
 
 /// Performs the handback of `secondary`, and the resynchronization that follows it.
 pub(crate) fn hand_back(secondary: &mut State, primary: &mut State) {
+    send_handback(secondary, primary);
+    follow_all(primary, secondary);
+}
+
+fn send_handback(secondary: &mut State, primary: &mut State) {
     let inheritance = primary.inheritance();
     done(secondary, RecoveryCommand::PrepareResync { primary: datacenter_info(primary).cluster, inheritance }.into());
 
@@ -61,7 +66,6 @@ pub(crate) fn hand_back(secondary: &mut State, primary: &mut State) {
 
     let reader = Reader::Datacenter(sender.name, sender.cluster);
     done(primary, Command::AnnounceReader { reader, reads: FeatureLevel(6) });
-    follow_all(primary, secondary);
 }
 
 /// Returns the lost changes after a restart from a snapshot.
@@ -109,6 +113,41 @@ fn a_rollback_deletes_no_token_that_a_secondary_merely_lacks() {
     declare_rollback(&mut survivor);
     hand_back(&mut dc2, &mut survivor);
     assert!(has_token(&survivor, 9) && has_token(&dc2, 9));
+}
+
+#[test]
+fn a_lost_write_is_noticed_although_the_survivors_membership_has_its_index() {
+    let [mut dc1, mut dc2, _] = synchronized();
+    let mut survivor = dc1.clone();
+
+    done(&mut dc1, Command::LimitPromotion(PromotionLimit::Forbid(name("dc3"))));
+    follow_all(&dc1, &mut dc2);
+
+    // The first entry stands for the membership. The second changes the same table as the lost write.
+    done(&mut survivor, put_token(9));
+    let last_index = Revision(survivor.index());
+    done(&mut survivor, Command::LimitPromotion(PromotionLimit::Forbid(name("dc2"))));
+    done(&mut survivor, RecoveryCommand::RecordRollback { last_index }.into());
+
+    hand_back(&mut dc2, &mut survivor);
+    assert!(survivor.federation().forbidden_promotions().contains(&name("dc3")));
+}
+
+#[test]
+fn a_rollback_lists_a_missed_root_and_does_not_adopt_it() {
+    let [mut dc1, mut dc2, _] = synchronized();
+    let mut survivor = dc1.clone();
+
+    rotate_to(&mut dc1, "root 2", "issuer 2");
+    follow_all(&dc1, &mut dc2);
+
+    declare_rollback(&mut survivor);
+    send_handback(&mut dc2, &mut survivor);
+
+    let missed = key_id("root 2");
+    let listed = lost_changes(&survivor);
+    assert!(survivor.roots().mesh().find(&missed).is_none());
+    assert!(listed.len() == 1 && listed[0].starts_with(&format!("the rotation to the root {missed}")), "{listed:?}");
 }
 
 #[test]

@@ -10,7 +10,10 @@ use crate::{
     id::{KeyId, Revision},
     levels::PAUSED_PROMOTION,
     outcome::{Outcome, Rejection, WatchKey},
-    recovery::takeover::HandbackPart,
+    recovery::{
+        lost_changes::{LostChange, LostEffect, LostKind},
+        takeover::HandbackPart,
+    },
     revocation::{
         Revocation,
         exposure::{CROSS_SIGNATURES_MAX, RootWarning},
@@ -43,6 +46,7 @@ impl State {
                 if *position > inherited.revision(Table::Ca) {
                     self.roots.check_handed_back_ca(table, controls)?;
                     self.merge_controls(change, controls);
+                    self.record_lost_roots(table);
                 }
             }
             HandbackPart::Tokens { .. } if rollback.is_some() => {}
@@ -147,6 +151,20 @@ impl State {
         *self = merged;
         *change = merging;
         Ok(Outcome::Done)
+    }
+
+    /// Lists the roots with certificates that a rolled-back primary lacks. Its next rotation removes them from every
+    /// trust bundle.
+    fn record_lost_roots(&mut self, table: &CaTable) {
+        for root in &table.roots {
+            let id = root.material.id;
+            let is_known = self.roots.mesh().find(&id).is_some() || self.revocation.was_root_revoked(&id);
+
+            if root.phase != RootPhase::Prepared && !is_known {
+                let lost = LostChange { kind: LostKind::Root, name: id.to_string(), effect: LostEffect::Deleted };
+                self.recovery.add_lost_change(lost);
+            }
+        }
     }
 
     fn merge_controls(&mut self, change: &mut ApplyContext, controls: &EmergencyControls) {

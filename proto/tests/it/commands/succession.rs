@@ -126,6 +126,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         LostKind::Token,
         LostKind::ServiceNames,
         LostKind::FederatedBundle,
+        LostKind::Root,
     ];
     let effects = [LostEffect::Recreated, LostEffect::Overwritten, LostEffect::Deleted].into_iter().cycle();
     for (kind, effect) in kinds.into_iter().zip(effects) {
