@@ -14,7 +14,7 @@ pub const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The HTTP header and gRPC metadata key that carries the machine-readable error code.
 pub const ERROR_CODE: &str = "x-carrack-error-code";
-/// The gRPC error code with which an agent tells [`IssueError::Fenced`] from a halt.
+/// The gRPC error code with which an agent distinguishes [`IssueError::Fenced`] from a halt.
 pub const FENCED: &str = "fenced";
 /// The error code for [`IssueError::HaltUnknown`]: a secondary has had no contact with the primary for too long to know
 /// whether issuing is halted.

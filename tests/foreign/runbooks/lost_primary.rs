@@ -33,6 +33,7 @@ fn a_secondary_is_promoted_and_the_primary_is_rebuilt() {
         runbook.step(1, dc2.first());
         runbook.step(2, dc2.first());
 
+        // Although dc3 has followed already, the steps of earlier releases must keep working.
         let mut reattach = Runbook::open("reattach");
         let output = reattach.run("Reattach a datacenter 1", dc2.first());
         dc3.first().export("FEDERATION_TOKEN", printed_token(&output));

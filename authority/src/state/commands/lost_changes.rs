@@ -162,7 +162,7 @@ impl State {
             }
             StateRecord::ServiceNames(record) => names(&record.service),
             StateRecord::AssignedNames(record) => names(&record.service),
-            // The primary refreshes an outdated bundle by itself.
+            // The primary refreshes an outdated bundle automatically.
             StateRecord::FederatedBundle(bundle) if effect != LostEffect::Overwritten => {
                 let key = FederatedBundle::key_of(&bundle.trust_domain);
                 (LostKind::FederatedBundle, bundle.trust_domain.to_string(), Some(key))

@@ -285,7 +285,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Makes a fenced primary the primary again. The proposer has read that the target has declined.
+    /// Restores the role of a fenced primary. The proposer has read that the target has declined.
     pub(super) fn cancel_switchover(
         &mut self,
         change: &mut ApplyContext,

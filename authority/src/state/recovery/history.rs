@@ -41,7 +41,7 @@ impl RecoveryState {
 
     /// Returns whether a federation token may replace this primary's record of `member`.
     pub(in crate::state) fn may_reattach(&self, member: &Datacenter) -> bool {
-        // A secondary that has followed a promotion by itself still accepts the token that it used to need.
+        // A secondary that has followed a promotion automatically still accepts the token that it used to need.
         let is_inherited = self.history.last_handover().is_some_and(|(_, promotion)| {
             promotion.cause == EpochCause::Promotion && member.created < promotion.revision
         });

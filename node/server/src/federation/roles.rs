@@ -52,7 +52,7 @@ impl RolePort for WanForwarder {
     }
 }
 
-/// Tells the datacenter on `channel` that this one is the primary. `is_promotion` is true if this datacenter was promoted
+/// Sends this primary's claim to the datacenter on `channel`. `is_promotion` is true if this datacenter was promoted
 /// to replace that one.
 pub(crate) async fn send_claim(context: &ServerContext, channel: Channel, is_promotion: bool) -> Result<(), Status> {
     // A deposed leader must not claim a role that its datacenter has since given up.

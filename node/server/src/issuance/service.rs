@@ -343,8 +343,8 @@ impl IssuanceService {
             self.metrics.count_rejection(Rejection::Halted.code());
             return Err(match state.cluster().superseded_by() {
                 Some(successor) => IssueError::Fenced(format!(
-                    "{HALTED} in this datacenter, because the primary role has moved to `{successor}`; `carrack \
-                     status` shows how to continue"
+                    "{HALTED} in this datacenter, because it has given up the primary role for `{successor}`; \
+                     `carrack status` shows how to continue"
                 )),
                 None => IssueError::Halted,
             });

@@ -219,7 +219,10 @@ fn primary_contact_problem(
     let leader =
         leader.map_or_else(String::new, |leader| format!("; query the leader (server {leader}) for the cause"));
     is_overdue.then(|| {
-        format!("the last contact with the primary `{primary}` was at {contact_at}{leader}. {PRIMARY_MOVED_ADVICE}")
+        format!(
+            "the last contact with the primary `{primary}` was at {contact_at}{leader}. {PRIMARY_MOVED_ADVICE}. If the \
+             primary is lost, promote a secondary (docs/runbooks/lost-primary.md)"
+        )
     })
 }
 

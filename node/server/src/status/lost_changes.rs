@@ -50,9 +50,9 @@ fn lost_changes_problem(state: &State) -> Option<String> {
 
     let named = list(state.recovery().lost_changes().map(ToString::to_string), count);
     Some(format!(
-        "`{own}` has lost changes that the primary lacked after a recovery: \
-         {named}. `carrack ca dismiss --lost-changes --plan` lists them, and the audit log of `{own}` has their values. \
-         Repeat those that you need, and run `carrack ca dismiss --lost-changes` (docs/runbooks/lost-changes.md)"
+        "a recovery or a promotion has undone these changes in `{own}`: {named}. `carrack ca dismiss --lost-changes \
+         --plan` lists them, and the audit log of `{own}` has their values. Repeat those that you need, and run \
+         `carrack ca dismiss --lost-changes` (docs/runbooks/lost-changes.md)"
     ))
 }
 

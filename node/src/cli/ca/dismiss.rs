@@ -91,7 +91,7 @@ impl DismissArguments {
             }
         }
 
-        // A dismissed list is gone, so it is printed even if another datacenter has failed.
+        // A dismissal deletes the list, so it is printed even if another datacenter has failed.
         losses.retain(|lost| lost.count > 0);
         if failure.is_none() || !losses.is_empty() {
             self.print_lost_changes(&losses, output)?;

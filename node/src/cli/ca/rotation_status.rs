@@ -247,7 +247,7 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
     if let Some(successor) = &status.superseded_by {
         let successor = visible(successor);
         lines.push(format!(
-            "Issuing is halted, because the primary role has moved to {successor}. See `carrack status`."
+            "Issuing is halted, because this datacenter has given up the primary role for {successor}. See `carrack status`."
         ));
     } else if status.halted {
         lines.push("Issuing is halted. Run `carrack ca unhalt` to resume it.".to_owned());

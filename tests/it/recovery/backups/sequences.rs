@@ -224,6 +224,7 @@ fn a_promotion_keeps_a_root_whose_activation_it_has_missed_and_the_next_names_bo
     dc1.kill_all();
 
     dc2.servers[0].start(Start::Again);
+    dc2.servers[0].wait_until_ready();
     let key = operator.path("recovery.key");
     dc2.carrack(&["federation", "promote", "--snapshot", &backup, "--recovery-key", &key]).expect_output();
     wait_for_token(&dc3, &tokens::create(&dc2.client(), &json!({})), true);

@@ -160,7 +160,7 @@ fn a_fenced_primary_stays_fenced_while_its_target_is_unreachable() {
     dc2.kill_all();
 
     let refused = dc1.carrack(&["leaf", "get", "web", "--out", &operator.path("web")]);
-    expect_failure(&refused, "the primary role has moved to `dc2`");
+    expect_failure(&refused, "given up the primary role for `dc2`");
     assert!(!refused.errors.contains("unhalt"), "{refused:?}");
 
     expect_failure(&dc1.carrack(&["federation", "switchover", "--abandon"]), "already fenced");

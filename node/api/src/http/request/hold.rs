@@ -36,8 +36,8 @@ pub(super) async fn wait_for_end(context: &ServerContext) -> Result<(), HttpErro
     }
 }
 
-/// Returns whether an incident or the recovery itself needs the command at once. The removal of a datacenter is not
-/// among them, because it would cancel the handback that returns the deletion of the caller's token.
+/// Returns whether an incident or the recovery itself needs the command immediately. The removal of a datacenter is
+/// not among them, because it would cancel the handback that returns the deletion of the caller's token.
 const fn is_urgent(command: &Command) -> bool {
     matches!(
         command,

@@ -7,7 +7,7 @@ use carrack_authority::{State, federation::Datacenter, state::RefusedRoots};
 pub(super) fn refused_roots(refused: &RefusedRoots) -> String {
     let RefusedRoots { reason, is_forgotten } = refused;
     let advice = if *is_forgotten {
-        "The primary was restored from backups that predate the root under which this datacenter issues \
+        "The primary has returned to a state that predates the root under which this datacenter issues \
              certificates. Run `carrack ca rotate` in the primary to create a root that both datacenters share. If \
              that rotation waits for this datacenter, run `carrack ca rotate --force-activate` in the primary"
     } else {
@@ -30,7 +30,7 @@ fn refusing_problem(state: &State, other: &Datacenter) -> Option<String> {
     let name = &other.name;
     Some(format!(
         "datacenter `{name}` rejects this datacenter's roots. `{name}` issues certificates under a root \
-         (activation number {activation}) that this datacenter lost when it was restored from older backups. Run \
+         (activation number {activation}) that this datacenter lost when it returned to an older state. Run \
          `carrack ca rotate` to create a root that both datacenters share"
     ))
 }

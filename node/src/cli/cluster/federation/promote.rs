@@ -31,7 +31,8 @@ use crate::cli::{
 
 /// How long the command waits for the other secondaries. A dead one must not block the promotion.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The audit log records every poll.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The arguments of `carrack federation promote`.
 #[derive(Clone, Debug, clap::Args)]
@@ -290,10 +291,10 @@ fn print_secondaries(response: &PromotionResponse, can_certify: bool, output: &m
 
         output.line(&match &response.certified_until {
             Some(expiry) => format!(
-                "- {name} has not followed yet. It does so by itself if it reaches {datacenter} before {expiry}. \
+                "- {name} has not followed yet. It does so automatically if it reaches {datacenter} before {expiry}. \
                  Otherwise {with_token}."
             ),
-            None if can_certify => format!("- {name} follows {datacenter} by itself."),
+            None if can_certify => format!("- {name} follows {datacenter} automatically."),
             None => format!("- Reattach {name}: {with_token}."),
         })?;
     }
