@@ -135,7 +135,10 @@ impl ForwardedRequestService {
         request: Request<DeclineSwitchoverRequest>,
     ) -> Result<Response<DeclineSwitchoverResponse>, Status> {
         let caller = peer(&request)?.datacenter;
-        self.shares.for_datacenter(&caller).admit_announcement()?;
+        let quota = self.shares.for_datacenter(&caller);
+        // A rate limit could fail a halt, and a primary can already fill its secondary's log through replication.
+        let _permit = quota.try_acquire_forwarded_request()?;
+
         if self.state().cluster().primary() != Some(&caller) {
             return Err(Status::failed_precondition("this datacenter is no longer the caller's secondary"));
         }
