@@ -17,14 +17,13 @@ impl Change {
         matches!(self, Self::TokenDeletion { .. } | Self::LeafRevocation { .. })
     }
 
-    /// Returns whether an entry of `GET /v1/carrack/lost-changes` describes the loss of this change.
-    fn is_described_by(&self, entry: &str) -> bool {
+    /// Returns whether a problem, or an entry of `GET /v1/carrack/lost-changes`, names this change.
+    pub(crate) fn is_named_in(&self, text: &str) -> bool {
         match self {
-            Self::PolicyCreation { name } => entry.contains(&format!("policy `{name}`")),
-            Self::TokenCreation { accessor, .. } => entry.contains(accessor),
-            Self::PromotionBan { datacenter } => entry.contains(&format!("promotion of `{datacenter}`")),
-            // A withdrawal must return, so no report excuses its loss.
-            Self::TokenDeletion { .. } | Self::LeafRevocation { .. } => false,
+            Self::PolicyCreation { name } => text.contains(&format!("policy `{name}`")),
+            Self::PromotionBan { datacenter } => text.contains(&format!("promotion of `{datacenter}`")),
+            Self::TokenCreation { accessor, .. } | Self::TokenDeletion { accessor, .. } => text.contains(accessor),
+            Self::LeafRevocation { serial } => text.contains(serial),
         }
     }
 }
@@ -65,7 +64,9 @@ impl ChangeModel {
     pub(crate) fn forget_reported(&mut self, entries: &[String]) -> bool {
         let count = self.holders.len();
 
-        self.holders.retain(|change, _| !entries.iter().any(|entry| change.is_described_by(entry)));
+        // A withdrawal must return, so no report excuses its loss.
+        self.holders
+            .retain(|change, _| change.is_withdrawal() || !entries.iter().any(|entry| change.is_named_in(entry)));
         self.holders.len() < count
     }
 

@@ -56,6 +56,8 @@ struct ComposedOperator<'a> {
     history: HistoryModel,
     /// The withdrawals of credentials that every datacenter accepted before the first backup.
     unused_withdrawals: Vec<Change>,
+    /// The withdrawals that the operator has sent. One can take effect without being acknowledged.
+    sent_withdrawals: Vec<Change>,
     /// The number of policies that the operator has tried to create.
     policies: usize,
     restore_points: BTreeMap<usize, RestorePoints>,
@@ -84,6 +86,7 @@ impl ScriptedOperator {
             changes: ChangeModel::new(composition.older.is_some()),
             history: HistoryModel::new(composition.older.is_some()),
             unused_withdrawals: Vec::new(),
+            sent_withdrawals: Vec::new(),
             policies: 0,
             restore_points: BTreeMap::new(),
             stopped: BTreeMap::new(),

@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep};
 use super::{ComposedOperator, PATIENCE, changes::LOST_CHANGES};
 use crate::{
     invariants::federation::{
-        change_model::Change,
         one_primary_or_reported::CONFLICTS,
         role_model::{DatacenterStatus, primaries},
         withdrawal_survives,
@@ -229,7 +228,11 @@ impl ComposedOperator<'_> {
 
             if symptoms.take_due(status, &["revocation_lost"], REACTION) {
                 withdrawal_survives::check_report(status, self.has_unrecorded_rollback)?;
-                for withdrawal in self.changes.changes().into_iter().filter(Change::is_withdrawal) {
+
+                let problems = &status.response.problems;
+                let mut named = self.sent_withdrawals.clone();
+                named.retain(|withdrawal| problems.iter().any(|problem| withdrawal.is_named_in(problem)));
+                for withdrawal in named {
                     self.write(primary, withdrawal).await;
                 }
             }

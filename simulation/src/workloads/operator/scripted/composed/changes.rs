@@ -69,6 +69,7 @@ impl ComposedOperator<'_> {
             let Some(withdrawal) = self.choose(&self.unused_withdrawals.clone()) else { continue };
             if self.script.chance(one_in) {
                 self.unused_withdrawals.retain(|unused| *unused != withdrawal);
+                self.sent_withdrawals.push(withdrawal.clone());
                 self.write(datacenter, withdrawal).await;
             }
         }
