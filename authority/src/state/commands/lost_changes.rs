@@ -80,7 +80,9 @@ impl State {
         }
 
         // A successor that has missed the rollback has none of the later changes, whatever revisions they reuse.
-        if self.recovery.awaits_handback(successor) { UNREPLICATED } else { revision }
+        let has_replicated =
+            self.federation.datacenter(successor).is_some() && !self.recovery.awaits_handback(successor);
+        if has_replicated { revision } else { UNREPLICATED }
     }
 
     /// Notes the tables in which this secondary may be ahead of its primary, and restarts their replication. The
