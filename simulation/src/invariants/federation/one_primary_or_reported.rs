@@ -16,6 +16,8 @@ const LOST_CONTACT_REPORTED_WITHIN: Duration = Duration::from_secs(100);
 
 /// The problems that report a second primary.
 pub(crate) const CONFLICTS: [&str; 2] = ["second_primary", "promotion_refused"];
+/// The problems with which a primary reports a member that does not connect.
+pub(crate) const LOST_CONTACT: [&str; 2] = ["handback_pending", "secondary_unreachable"];
 
 /// Follows the operator's procedures to decide whether carrack can order any two primaries.
 pub(crate) struct HistoryModel {
@@ -108,8 +110,7 @@ pub(crate) fn check(
 fn is_conflict_reported(history: &HistoryModel, statuses: &[DatacenterStatus]) -> bool {
     // Datacenters that cannot authenticate each other can report only the missing contact.
     let is_reported = |status: &DatacenterStatus| {
-        status.reports_any(&CONFLICTS)
-            || (history.may_fail_authentication && status.reports_any(&["handback_pending", "secondary_unreachable"]))
+        status.reports_any(&CONFLICTS) || (history.may_fail_authentication && status.reports_any(&LOST_CONTACT))
     };
     statuses.iter().any(|status| status.is_primary() && is_reported(status))
 }

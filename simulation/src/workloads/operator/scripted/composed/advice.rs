@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::{ComposedOperator, PATIENCE, changes::LOST_CHANGES};
 use crate::{
     invariants::federation::{
-        one_primary_or_reported::CONFLICTS,
+        one_primary_or_reported::{CONFLICTS, LOST_CONTACT},
         role_model::{DatacenterStatus, primaries},
         withdrawal_survives,
     },
@@ -276,7 +276,7 @@ impl ComposedOperator<'_> {
 fn find_detached(primary: usize, statuses: &[DatacenterStatus], symptoms: &mut Symptoms) -> Vec<usize> {
     let kept = &statuses[primary];
     let has_conflict = symptoms.take_due(kept, &CONFLICTS, REACTION);
-    let is_waiting = symptoms.take_due(kept, &["handback_pending", "secondary_unreachable"], GRACE);
+    let is_waiting = symptoms.take_due(kept, &LOST_CONTACT, GRACE);
 
     let mut detached = Vec::new();
     for status in statuses.iter().filter(|status| status.datacenter != primary) {
@@ -286,6 +286,7 @@ fn find_detached(primary: usize, statuses: &[DatacenterStatus], symptoms: &mut S
         let needs_token = (has_conflict && status.is_primary())
             || (is_waiting && is_awaited)
             || (!status.is_secondary() && symptoms.take_due(status, &CONFLICTS, REACTION))
+            || (status.is_primary() && symptoms.take_due(status, &LOST_CONTACT, GRACE))
             || symptoms.take_due(status, &["primary_superseded", "datacenter_removed"], REACTION * 2)
             || symptoms.take_due(status, &["primary_unreachable"], GRACE);
         if needs_token {
