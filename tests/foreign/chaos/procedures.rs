@@ -100,13 +100,13 @@ impl Federation {
 
         wait::until_within("the advice to end every problem", REPAIR_TIMEOUT, || {
             let mut problems = Vec::new();
-            for number in 0..NAMES.len() {
+            for (number, name) in NAMES.iter().enumerate() {
                 let cluster = &self.datacenters[number];
                 let status = cluster.any().status(&cluster.token)?;
 
                 for problem in status["ProblemDetails"].as_array().into_iter().flatten() {
                     self.follow_advice(number, text(&problem["Code"]), &mut reattached)?;
-                    problems.push(format!("{}: {problem}", NAMES[number]));
+                    problems.push(format!("{name}: {problem}"));
                 }
             }
             wait::holds(problems.is_empty(), || problems.join("\n"))
