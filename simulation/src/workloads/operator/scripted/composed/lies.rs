@@ -66,7 +66,9 @@ impl ComposedOperator<'_> {
         self.send_false_report(&mut client).await?;
         self.send_false_handback(&mut client).await?;
         if report.is_claim() && self.script.chance(2) {
-            self.send_claim(&mut client, &report.history).await?;
+            // Only a promotion can fence with a history that is not later, so an outdated claim states one.
+            let needs_later_history = self.script.chance(2) && forgery != Forgery::Outdated;
+            self.send_claim(&mut client, &report.history, needs_later_history).await?;
         }
 
         self.run_impostor(&server, impostor).await;
@@ -97,9 +99,14 @@ impl ComposedOperator<'_> {
         sleep(IMPOSTOR_RUNS_FOR).await;
     }
 
-    async fn send_claim(&mut self, client: &mut ReportsClient<Channel>, history: &PrimaryHistory) -> Outcome {
+    async fn send_claim(
+        &self,
+        client: &mut ReportsClient<Channel>,
+        history: &PrimaryHistory,
+        needs_later_history: bool,
+    ) -> Outcome {
         let history = seal_envelope(Kind::PrimaryHistory, Some(history)).map_err(|error| error.to_string())?;
-        let request = SupersedeRequest { history, needs_later_history: self.script.chance(2) };
+        let request = SupersedeRequest { history, needs_later_history };
 
         let result = timeout(RESPONSE_TIMEOUT, client.supersede(request)).await;
         self.script.note(format!("sends the liar's claim: {:?}", result.map(|result| result.map(drop))));
