@@ -313,7 +313,8 @@ mod tests {
         assert_eq!(after(89), None);
         let message = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z; query the leader (server b) \
                     for the cause. If all of the primary's servers have moved or been replaced, restart this \
-                    datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
+                    datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them. If the \
+                    primary is lost, promote a secondary (docs/runbooks/lost-primary.md)";
         assert_eq!(after(90).as_deref(), Some(message));
         assert_eq!(
             primary_contact_problem(contact_at, Timestamp::EPOCH, "dc1", Some("b")),
