@@ -127,7 +127,7 @@ fn after_bootstrap_a_new_token_joins_the_same_primary_under_its_new_server_ca() 
 
     // A supervisor resends the used token.
     restart(&mut secondary, &token);
-    wait_for_log(&secondary, "it was already used");
+    wait_for_log(&secondary, "the token was already used");
     secondary.wait_until_ready();
     assert!(!secondary.log().contains("empty data"), "{}", secondary.log_tail());
 }
