@@ -62,7 +62,7 @@ pub enum RecoveryCommand {
         providers: Vec<ProviderWrite>,
         keys: Vec<(KeyId, RootKeyLocation)>,
     },
-    /// Makes the target of a switchover refuse its promotion permanently.
+    /// Records that the target of a switchover permanently refuses its promotion.
     DeclineSwitchover(SwitchoverId),
     /// Lifts the fencing of a primary whose target has declined.
     CancelSwitchover(SwitchoverId),

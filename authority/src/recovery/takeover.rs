@@ -56,7 +56,7 @@ pub struct Takeover {
 pub struct Rollback {
     pub at: Timestamp,
     pub revision: Revision,
-    /// In a primary, how much of its own earlier log it still has.
+    /// In a primary, the position up to which its log survived the rollback.
     pub position: Option<LogPosition>,
     /// The awaited secondaries whose positions may be in the part of the log that this datacenter has written again.
     /// Their handbacks adopt no roots, and delete tokens only by tombstone.

@@ -158,12 +158,12 @@ impl<'a> Output<'a> {
         Err(error)
     }
 
-    /// Makes the command fail if the output is closed before this new secret has been printed.
+    /// Fails the command if the output is closed before this new secret has been printed.
     pub(crate) fn expect_secret(&mut self, secret: &str) {
         self.undelivered_secret = Some(Zeroizing::new(secret.to_owned()));
     }
 
-    /// Makes a failed write stop the command. Only for a stream that changes nothing, and could otherwise run forever.
+    /// Stops the command after a failed write. Only for a read-only stream that could otherwise run forever.
     pub(crate) const fn stop_on_write_error(&mut self) {
         self.stops_on_write_error = true;
     }

@@ -64,7 +64,7 @@ pub(super) fn lost_withdrawals_problem(context: &ServerContext, state: &State) -
         return None;
     }
 
-    // A compromised secondary could report this to obtain a handback, so the advice depends on what the operator did.
+    // A compromised secondary could report this to obtain a handback, so the advice requires a known restore.
     let count = lost.len() as u64;
     Some(format!(
         "the primary `{primary}` has returned to an older state, and lacks {}. Repeat each in the primary. Only if you \

@@ -137,7 +137,7 @@ impl ScriptedOperator {
         self.repeat_until_promoted(attempt).await?;
         self.set_primary(attempt.to);
 
-        // The target has not declined, so this must not make the old primary resume.
+        // The target has not declined, so the old primary must stay fenced.
         if let Err(refusal) = self.try_step(attempt, "abandon").await {
             self.note(format!("cannot abandon the switchover: {refusal}"));
         }

@@ -26,7 +26,7 @@ const REACTION: Duration = Duration::from_secs(5);
 const ROOT_PROBLEMS: [&str; 5] =
     ["root_compromised", "revoked_issuer_trusted", "cross_signatures_unknown", "root_key_lost", "roots_refused"];
 
-/// What the operator has seen in the statuses.
+/// The operator's observations of the statuses.
 #[derive(Default)]
 pub(super) struct Symptoms {
     /// The current problems of each datacenter, with the time when they appeared or were last repaired.

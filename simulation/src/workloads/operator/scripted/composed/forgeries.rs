@@ -41,7 +41,7 @@ impl Forgery {
         forgeries
     }
 
-    /// Returns whether a primary cannot tell this statement from a true claim of the liar.
+    /// Returns whether a primary cannot distinguish this statement from a true claim of the liar.
     pub(super) const fn is_credible_claim(self) -> bool {
         matches!(self, Self::Promotion | Self::Switchover)
     }

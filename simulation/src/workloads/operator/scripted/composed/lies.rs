@@ -90,7 +90,7 @@ impl ComposedOperator<'_> {
         Ok(())
     }
 
-    /// Replaces the liar's only server, until every other datacenter has had a reason to ask it for its role.
+    /// Replaces the liar's only server, until every other datacenter has had a reason to query its role.
     async fn run_impostor(&mut self, server: &Server, impostor: Impostor) {
         self.stop_datacenter(server.datacenter).await;
 
