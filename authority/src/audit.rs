@@ -144,7 +144,7 @@ impl Command {
             Self::RemoveDatacenter { .. } => "datacenter.remove",
             Self::RevokeDatacenter { .. } => "datacenter.revoke",
             Self::Dismiss(_) => "warning.dismiss",
-            Self::Party(PartyCommand::Dismiss(_)) => "party.dismiss",
+            Self::Party(PartyCommand::Dismiss(_) | PartyCommand::DismissGone(_)) => "party.dismiss",
             Self::ConfirmMesh(_) => "mesh.confirm",
             Self::Crl(CrlCommand::Unsubscribe(_)) => "crl-subscriber.remove",
             Self::Promote { .. } | Self::PromotePaused => "primary.promote",
@@ -178,7 +178,7 @@ impl Command {
             Self::SetRotationPeriod { .. } => "rotation.schedule",
             Self::RecordIssuer(_) | Self::RecordRemoteIssuer(_) => "issuer.sign",
             Self::RevokeIssuer { .. } => "issuer.revoke",
-            Self::DrainIssuer(_) | Self::WithdrawIssuer(_) => "issuer.withdraw",
+            Self::DrainIssuer(_) | Self::WithdrawIssuer(_) | Self::ForceIssuerWithdrawal(_) => "issuer.withdraw",
             Self::RevokeLeaf { .. }
             | Self::RevokeLeaves(_)
             | Self::RevokeForwardedLeaves(..)
@@ -226,7 +226,7 @@ impl Command {
             | Self::AnnounceProgress { .. }
             | Self::AnnounceProxies(_)
             | Self::LimitPromotion(PromotionLimit::ConfirmServerCa { .. })
-            | Self::Party(PartyCommand::Report(_) | PartyCommand::Disconnect(_))
+            | Self::Party(PartyCommand::Report(_) | PartyCommand::Disconnect(_) | PartyCommand::ReportIssuers(_))
             | Self::Crl(_)
             | Self::AnnounceReader { .. }
             | Self::AnnounceRefreshHint { .. }

@@ -671,4 +671,6 @@ pub enum Command {
         node: NodeId,
     },
     Recovery(Box<RecoveryCommand>),
+    /// Like [`Self::WithdrawIssuer`], and tells the audit log that the operator has skipped the waits.
+    ForceIssuerWithdrawal(IssuerReference),
 }

@@ -224,6 +224,13 @@ pub const CREDENTIAL_HOLDERS: FeatureLevel = SIXTH;
 /// A history orders the primaries, a declared rollback opens a handback, and lost changes are listed. Servers complete
 /// or undo an interrupted switchover.
 pub const PRIMARY_HISTORY: FeatureLevel = SIXTH;
+/// An operator can declare that a party's host is destroyed, so that its certificates no longer count as in use.
+pub const GONE_HOSTS: FeatureLevel = SIXTH;
+/// The state records the issuers that each party's programs present, the token that sent a program's report, and the
+/// latest withdrawals of trust. Datacenters report their lagging parties to each other.
+pub const PARTY_DETAILS: FeatureLevel = SIXTH;
+/// The audit log records whether a revocation or a withdrawal was forced, and the destroyed hosts that it cut off.
+pub const AUDITED_FORCE: FeatureLevel = SIXTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -263,6 +270,8 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Party", "AllOf", NAMESPACES),
     ("Party", "Everywhere", NAMESPACES),
     ("Party", "Foreign", FOREIGN_SOURCES),
+    ("PartyCommand", "DismissGone", GONE_HOSTS),
+    ("PartyCommand", "ReportIssuers", PARTY_DETAILS),
     ("Resource", "Audit", AUDIT),
     ("Resource", "Namespace", NAMESPACES),
     ("RestoreChange", "AssignNames", COMMON_NAMES),
@@ -429,6 +438,7 @@ impl Command {
             | Self::DeleteQuery { .. } => CATALOG,
             Self::CreateAgentTokenForPod(..) | Self::RecordPodLogin(..) => POD_AGENTS,
             Self::RemoveLostServer { .. } => CREDENTIAL_HOLDERS,
+            Self::ForceIssuerWithdrawal(_) => AUDITED_FORCE,
         }
     }
 }
@@ -531,6 +541,8 @@ impl StateRecord {
             Self::CatalogNode(_) | Self::Instance(_) | Self::Query(_) => CATALOG,
             Self::ProvenPod(..) | Self::AgentTokenPod(..) | Self::LoginAgent(..) => POD_AGENTS,
             Self::CredentialHolders(_) => CREDENTIAL_HOLDERS,
+            Self::PartyDetails(..) | Self::TrustRemoval(..) => PARTY_DETAILS,
+            Self::GoneLeaf(..) => GONE_HOSTS,
         }
     }
 }

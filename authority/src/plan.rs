@@ -12,6 +12,7 @@ pub mod namespaces;
 pub mod partner_wait;
 pub mod reissue;
 pub mod renew;
+pub mod replaced_leaves;
 pub mod restore;
 pub mod revoked_programs;
 pub mod root_crl;

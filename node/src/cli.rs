@@ -13,6 +13,7 @@ pub mod cluster;
 
 pub mod ca;
 mod catalog;
+mod causes;
 pub mod client;
 pub mod config;
 mod datacenter;
@@ -114,7 +115,7 @@ pub enum Command {
     Agent(agent::AgentArgs),
     /// Show the datacenter's leader, Raft log, CA, servers and current problems
     Status {
-        /// Print only problems, and exit with code 3 if there are any (for scripts)
+        /// Print only problems, one line for each cause, and exit with code 3 if there are any (for scripts)
         #[arg(short, long)]
         quiet: bool,
     },

@@ -14,6 +14,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use carrack_authority::id::{NodeId, StoreId};
@@ -27,7 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::open::LogError;
 pub(crate) use self::retention::LogRetention;
-use self::writer::{Job, Writer};
+use self::writer::{BusySince, Job, Writer};
 use crate::{
     engine::Engine,
     ports::FatalHook,
@@ -74,6 +75,7 @@ struct Shared {
     /// Index of the last entry purged from disk since startup.
     purged: Arc<watch::Sender<Option<u64>>>,
     durable: Arc<AtomicU64>,
+    busy_since: BusySince,
     durability_warning: Option<String>,
 }
 
@@ -97,6 +99,8 @@ impl LogStore {
         let LogPorts { engine, files, workers, fatal } = ports;
         let size = size_on_disk.clone();
         let synced = durable.clone();
+        let busy_since = BusySince::default();
+        let writer_busy_since = busy_since.clone();
         let work = async move {
             match open::open(owner, engine, files).await {
                 Ok((window, engine, high_water)) => {
@@ -106,7 +110,7 @@ impl LogStore {
                     }
 
                     synced.store(window.last_index().unwrap_or_default(), Ordering::Relaxed);
-                    let writer = Writer::new(engine, high_water, fatal, size, synced);
+                    let writer = Writer::new(engine, high_water, fatal, size, synced, writer_busy_since);
                     if opened.send(Ok((window, warning))).is_ok() {
                         writer.run(queue).await;
                     }
@@ -123,9 +127,15 @@ impl LogStore {
             size_on_disk,
             purged: Arc::default(),
             durable,
+            busy_since,
             durability_warning,
         };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Returns how long the write in progress has taken so far, or zero if there is none.
+    pub(crate) fn pending_write_duration(&self) -> Duration {
+        self.shared.busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns the log ID of the entry at `index`, if that entry is in memory.

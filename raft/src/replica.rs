@@ -302,6 +302,11 @@ impl Replica {
         self.core.log.durability_warning()
     }
 
+    /// Returns how long the current write to the Raft log has taken so far, or zero if there is none.
+    pub fn pending_write_duration(&self) -> Duration {
+        self.core.log.pending_write_duration()
+    }
+
     /// Reports this server's disk space shortage to all servers, which show it in their status. `shortage` describes the
     /// shortage, or is empty if there is enough space for new records.
     pub fn report_disk_shortage(&self, shortage: String) {

@@ -240,7 +240,7 @@ async fn run(
             Update::Refused(reason) => anyhow::bail!("the server rejected a subscription: {reason}"),
             Update::Bundle(bundle) => {
                 let roots = bundle_from_wire(bundle.clone())?.roots.iter().map(|root| root.material.id).collect();
-                trust = Some(loaded_trust_to_wire(&LoadedTrust::from_roots(roots)));
+                trust = Some(loaded_trust_to_wire(&LoadedTrust::from_roots(roots), &[].into()));
                 send(&requests, Payload::HasBundle(revision)).await;
             }
             _ => {}

@@ -135,6 +135,7 @@ impl Command {
             | Self::RevokeIssuer { .. }
             | Self::DrainIssuer(_)
             | Self::WithdrawIssuer(_)
+            | Self::ForceIssuerWithdrawal(_)
             | Self::StartRotation(_)
             | Self::ControlRotation { .. }
             | Self::RollBack { .. }
@@ -256,6 +257,7 @@ impl Command {
                 | Self::RevokeIssuer { .. }
                 | Self::DrainIssuer(_)
                 | Self::WithdrawIssuer(_)
+                | Self::ForceIssuerWithdrawal(_)
                 | Self::ControlRotation { .. }
                 | Self::TaintRoot { .. }
                 | Self::SetRotationPeriod { .. }

@@ -1,6 +1,7 @@
 //! Stores the head of the hash chain and the records of unexpired leaves, indexed by sequence number, serial number,
 //! identity, grant, issuer and holder.
 
+mod gone;
 mod release;
 mod restore;
 mod sharing;
@@ -21,7 +22,7 @@ use super::{
 use crate::{
     access::acl::namespace::NamespaceCounts,
     id::{Digest, KeyId, Serial},
-    roots::mesh::MeshKind,
+    roots::{mesh::MeshKind, party::PartyId},
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::leaf_name::LeafName,
@@ -40,6 +41,8 @@ pub struct IssuerCounts {
     pub current: u64,
     /// The number of current leaves that are revoked, and so are no longer considered in use.
     pub revoked: u64,
+    /// The number of current leaves that are not revoked, but whose host is destroyed.
+    pub gone: u64,
     /// The number of unexpired leaves that are revoked, including superseded ones.
     pub unexpired_revoked: u64,
     /// The latest expiry time among the issuer's recorded leaves.
@@ -81,6 +84,9 @@ pub struct IssuanceLog {
     /// The pods of the current leaves that node agents have served, by sequence number.
     pods: OrdMap<u64, Arc<ServedPod>>,
     by_pod: OrdSet<(Arc<ServedPod>, u64)>,
+    /// The holders of the current leaves whose host is destroyed, by sequence number.
+    gone: OrdMap<u64, PartyId>,
+    by_gone_holder: OrdSet<(PartyId, u64)>,
 }
 
 impl Default for IssuanceLog {
@@ -113,6 +119,8 @@ impl IssuanceLog {
             names: OrdMap::new(),
             pods: OrdMap::new(),
             by_pod: OrdSet::new(),
+            gone: OrdMap::new(),
+            by_gone_holder: OrdSet::new(),
         }
     }
 
@@ -246,6 +254,8 @@ impl IssuanceLog {
     }
 
     fn forget(&mut self, sequence: u64) {
+        self.unmark_gone(sequence);
+
         let Some(record) = self.records.remove(sequence) else { return };
         self.unindex_keys(&record);
 
@@ -284,6 +294,8 @@ impl IssuanceLog {
     }
 
     fn supersede(&mut self, former: u64, sequence: u64) {
+        self.unmark_gone(former);
+
         let Some(record) = self.records.find_mut(former) else { return };
         record.superseded_by = Some(sequence);
         self.current.remove(record);
@@ -306,6 +318,7 @@ impl IssuanceLog {
         let counts = self.counts.entry(issuer).or_default();
         counts.unexpired_revoked += 1;
         counts.revoked += u64::from(is_current);
+        counts.gone -= u64::from(self.gone.contains_key(&sequence));
         Some(issuer)
     }
 
@@ -317,6 +330,7 @@ impl IssuanceLog {
             let counts = self.counts.entry(issuer).or_default();
             counts.unexpired_revoked -= 1;
             counts.revoked -= u64::from(is_current);
+            counts.gone += u64::from(self.gone.contains_key(&sequence));
         }
     }
 
@@ -335,9 +349,12 @@ impl IssuanceLog {
         self.revoked.iter().filter_map(|sequence| self.records.find(*sequence))
     }
 
-    /// Returns whether a leaf is presumed to be in use: it is not superseded, released or revoked.
+    /// Returns whether a leaf is presumed to be in use: it is not superseded, released or revoked, and its host is not
+    /// destroyed.
     pub fn is_in_use(&self, record: &IssuanceRecord) -> bool {
-        record.superseded_by.is_none() && !self.revoked.contains(&record.sequence)
+        record.superseded_by.is_none()
+            && !self.revoked.contains(&record.sequence)
+            && !self.gone.contains_key(&record.sequence)
     }
 
     /// Returns the leaf that the holder's next leaf for this identity would supersede.
@@ -371,7 +388,7 @@ impl IssuanceLog {
         self.by_serial.newest(&self.records, serial)
     }
 
-    pub(crate) fn find_by_sequence(&self, sequence: u64) -> Option<&IssuanceRecord> {
+    pub fn find_by_sequence(&self, sequence: u64) -> Option<&IssuanceRecord> {
         self.records.find(sequence)
     }
 

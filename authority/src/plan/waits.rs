@@ -17,8 +17,12 @@ mod parties;
 mod retirement;
 mod rules;
 mod urgency;
+mod withdrawal;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 pub use self::{
     activation::RemotePrerequisite,
@@ -32,7 +36,7 @@ pub use self::{
 use crate::{
     State,
     id::{KeyId, NodeId},
-    revocation::crl::CrlGap,
+    revocation::crl::{CrlGap, subscriber::SubscriberList},
     roots::{mesh::OutdatedMesh, rotation::CLOCK_SKEW},
     spiffe::Name,
     state::RootDependency,
@@ -42,7 +46,15 @@ use crate::{
 /// Returns every open wait of this datacenter.
 pub fn waits(state: &State, now: Timestamp, presence: &Presence) -> Vec<Wait> {
     let waits = Waits::new(state, now, presence);
-    [waits.of_rotation(), waits.of_new_issuers(), waits.of_retired_roots(), waits.of_outdated_parties()].concat()
+
+    [
+        waits.of_rotation(),
+        waits.of_new_issuers(),
+        waits.of_withdrawals(),
+        waits.of_retired_roots(),
+        waits.of_outdated_parties(),
+    ]
+    .concat()
 }
 
 /// One server's knowledge that is not in the replicated state.
@@ -53,6 +65,8 @@ pub struct Presence {
     pub leader: Option<NodeId>,
     /// This server's bundle refresh hint, if federated trust domains poll it.
     pub refresh_hint: Option<Duration>,
+    /// The CRL subscribers that each other datacenter has recently reported as not up to date.
+    pub remote_subscribers: BTreeMap<Name, SubscriberList>,
 }
 
 /// The parties that have not caught up with one change.

@@ -11,14 +11,15 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::program::ProgramCounts;
 pub use self::{
-    id::{InvalidPartyId, PartyId},
+    id::{InvalidPartyId, LocatedParty, PartyId},
     program::{
         PROGRAMS_MAX, PROGRAMS_PER_NAMESPACE_MAX, PROGRAMS_PER_SERVICE_MAX, PROGRAMS_PER_TOKEN_MAX, ProgramToken,
     },
     table::Parties,
 };
 use crate::{
-    id::{KeyId, NodeId, Revision},
+    access::acl::AccessorId,
+    id::{KeyId, NodeId, Revision, Serial},
     roots::root::ROOTS_MAX,
     time::Timestamp,
 };
@@ -31,6 +32,10 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 pub const PARTIES_PER_COMMAND_MAX: usize = 256;
 /// Maximum size of each set in a [`LoadedTrust`]. The programs of one agent can have different trust bundles.
 pub const REPORTED_ROOTS_MAX: usize = 3 * ROOTS_MAX;
+/// Maximum number of issuers in a party's report.
+pub const REPORTED_ISSUERS_MAX: usize = 64;
+/// Maximum number of leaves in a [`GoneParty`].
+pub const GONE_PROGRAM_LEAVES_MAX: usize = 16;
 
 /// The roots that a party and its programs use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +110,25 @@ impl PartyRecord {
     }
 }
 
+/// The facts about a party that were added after the format of [`PartyRecord`] was released.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartyDetails {
+    /// Whether an operator has declared the party's host destroyed since its last report.
+    pub is_gone: bool,
+    /// The issuers of the leaves that the party's file-based programs may present.
+    pub presented_issuers: BTreeSet<KeyId>,
+    /// The token that sent a program's last report, unless that is the token in its [`PartyRecord`].
+    pub reporter: Option<AccessorId>,
+}
+
+/// A party whose host is destroyed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GoneParty {
+    pub id: PartyId,
+    /// The leaves of a program without an agent. The issuance log itself names the leaves of an agent.
+    pub leaves: Vec<Serial>,
+}
+
 /// The report of a connected party.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartyReport {
@@ -133,9 +157,22 @@ pub enum PartyCommand {
     Disconnect(Vec<PartyDisconnection>),
     /// Stops awaiting and reporting the parties until they reconnect, and removes their CRL subscribers.
     Dismiss(Vec<PartyId>),
+    /// Like `Dismiss`, and stops counting the parties' leaves as in use. Fails if one of the parties is connected.
+    DismissGone(Vec<GoneParty>),
+    /// Records the [`PartyDetails::presented_issuers`] that the proposing server has received.
+    ReportIssuers(Vec<(PartyId, BTreeSet<KeyId>)>),
 }
 
-/// The point at which a root or a JWT-SVID key left this datacenter's trust bundle, or was revoked afterwards.
+/// A kind of trust of which only the latest removal is recorded. A party that has received it has the earlier ones too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RemovedTrust {
+    /// A revoked or withdrawn issuer.
+    Issuer,
+    /// The deleted bundle of a federated trust domain.
+    Partner,
+}
+
+/// The point at which a key left this datacenter's trust bundle, or was revoked afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyRemoval {
     pub revision: Revision,

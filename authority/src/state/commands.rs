@@ -207,7 +207,9 @@ impl State {
                 self.revoke_issuer(change, issuer, reason, *is_forced)
             }
             Command::DrainIssuer(issuer) => self.drain_issuer(change, issuer),
-            Command::WithdrawIssuer(issuer) => self.withdraw_issuer(change, issuer),
+            Command::WithdrawIssuer(issuer) | Command::ForceIssuerWithdrawal(issuer) => {
+                self.withdraw_issuer(change, issuer)
+            }
             Command::StartRotation(request) => {
                 self.roots.start_rotation(change, &self.cluster, &self.issuance, request)
             }

@@ -42,6 +42,7 @@ pub(super) enum Subject {
     Agents,
     Parties,
     CrlSubscribers,
+    GoneLeaves,
     RevokedIssuers,
     Issuers,
     RemoteIssuers,
@@ -93,10 +94,10 @@ impl Differences {
         &mut self,
         subject: Subject,
         [old, new]: [Option<V>; 2],
-        wrap: fn(V) -> StateRecord,
+        wrap: impl Fn(V) -> StateRecord,
     ) {
         if old != new {
-            self.0.push((subject, (old.map(wrap), new.map(wrap))));
+            self.0.push((subject, (old.map(&wrap), new.map(&wrap))));
         }
     }
 }

@@ -64,7 +64,7 @@ use crate::{
         external_ca::{CredentialHistory, CredentialHolders, ExternalProvider, RequestedRoot},
         mesh::{MeshTrust, ProxyReport},
         partners::PartnerPolling,
-        party::{KeyRemoval, PartyRecord},
+        party::{KeyRemoval, PartyDetails, PartyId, PartyRecord, RemovedTrust},
         root::{Ca, NewRoot, Root},
         rotation::{Fence, LastRotation, PendingActivation, ReportedProgress, Rotation, TaintedRoot},
     },
@@ -292,6 +292,11 @@ pub enum StateRecord {
     LoginAgent(AccessorId, Name),
     CredentialHolders(Arc<CredentialHolders>),
     Recovery(RecoveryRecord),
+    PartyDetails(PartyId, Arc<PartyDetails>),
+    /// The latest removal of one kind.
+    TrustRemoval(RemovedTrust, KeyRemoval),
+    /// The sequence number of a current leaf whose holder an operator has dismissed as destroyed.
+    GoneLeaf(u64, PartyId),
 }
 
 impl StateRecord {

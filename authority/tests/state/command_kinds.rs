@@ -167,6 +167,8 @@ command_kinds! {
     Command::Party(PartyCommand::Report(..)),
     Command::Party(PartyCommand::Disconnect(..)),
     Command::Party(PartyCommand::Dismiss(..)),
+    Command::Party(PartyCommand::DismissGone(..)),
+    Command::Party(PartyCommand::ReportIssuers(..)),
     Command::UpdateInstances(..),
     Command::UpdateNodes(..),
     Command::RetireAgent { .. },
@@ -176,4 +178,5 @@ command_kinds! {
     Command::RecordPodLogin(..),
     Command::RemoveLostServer { .. },
     Command::Recovery(..),
+    Command::ForceIssuerWithdrawal(..),
 }

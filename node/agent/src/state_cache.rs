@@ -28,7 +28,7 @@ use carrack_authority::{
     },
     id::{Digest, KeyId, Revision, Serial},
     key::Der,
-    roots::{party::LoadedTrust, root::Root},
+    roots::root::Root,
     spiffe::Name,
     text::stable_text::ACL_NOT_FOUND,
     time::Timestamp,
@@ -52,7 +52,7 @@ pub use self::{
     last_contact::LastContact,
 };
 use self::{catalog_watch::CatalogTopics, not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
-use crate::known_revocations::KnownRevocations;
+use crate::{known_revocations::KnownRevocations, trust_report::TrustReport};
 
 /// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
 /// leaf on one host. A server's per-agent limit is slightly higher.
@@ -208,7 +208,7 @@ pub struct StateCache {
     crls: CrlSubscriptions,
     programs: Programs,
     /// The latest report for the servers. `None` until the first trust bundle has arrived.
-    trust_report: watch::Sender<Option<LoadedTrust>>,
+    trust_report: watch::Sender<Option<TrustReport>>,
     catalog_revision: watch::Sender<CatalogRevision>,
     local_address: Mutex<Option<IpAddr>>,
     clock: Arc<dyn WallClock>,
@@ -246,7 +246,7 @@ impl StateCache {
         &self.programs
     }
 
-    pub(crate) const fn trust_report(&self) -> &watch::Sender<Option<LoadedTrust>> {
+    pub(crate) const fn trust_report(&self) -> &watch::Sender<Option<TrustReport>> {
         &self.trust_report
     }
 

@@ -1,10 +1,13 @@
 //! Builds the report of the roots that this agent and its programs use. The server stream sends each report.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use carrack_authority::roots::{
-    party::{LoadedTrust, REPORT_INTERVAL},
-    root::RootPhase,
+use carrack_authority::{
+    id::KeyId,
+    roots::{
+        party::{LoadedTrust, REPORT_INTERVAL},
+        root::RootPhase,
+    },
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -15,6 +18,13 @@ use crate::{
 
 /// Interval between checks while leaves under a retired root remain, because no event signals their renewal.
 pub const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TrustReport {
+    pub(crate) trust: LoadedTrust,
+    /// The issuers of the leaves that the file-based programs may present.
+    pub(crate) presented_issuers: BTreeSet<KeyId>,
+}
 
 /// Publishes a report after each change, and at least every [`REPORT_INTERVAL`], until the future is dropped.
 pub async fn report_loaded_trust(state_cache: &StateCache, leaves: &LeafCache) {
@@ -27,7 +37,9 @@ pub async fn report_loaded_trust(state_cache: &StateCache, leaves: &LeafCache) {
         let own = bundle.map(|bundle| own_trust(&bundle, state_cache, leaves));
         let is_draining = own.as_ref().is_some_and(|own| own.presented.len() > 1);
 
-        let report = own.and_then(|own| state_cache.programs().combined_with(Some(own)));
+        let programs = state_cache.programs();
+        let trust = own.and_then(|own| programs.combined_with(Some(own)));
+        let report = trust.map(|trust| TrustReport { trust, presented_issuers: programs.presented_issuers() });
         if Instant::now() >= repeat_at || *state_cache.trust_report().borrow() != report {
             state_cache.trust_report().send_replace(report);
             repeat_at = Instant::now() + REPORT_INTERVAL;

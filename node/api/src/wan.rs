@@ -52,6 +52,7 @@ use carrack_proto::{
 };
 use carrack_server::{
     cluster::rollback::PendingRollback,
+    context::ServerContext,
     federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX},
 };
 use futures::StreamExt;
@@ -75,6 +76,7 @@ type PeerInterceptor = fn(Request<()>) -> Result<Request<()>, Status>;
 
 /// The dependencies of the WAN services.
 pub struct WanParts {
+    pub context: Arc<ServerContext>,
     pub log: Arc<ReplicaLog>,
     /// Signs issuer certificates with the root key.
     pub signer: Arc<dyn IssuerSigner>,

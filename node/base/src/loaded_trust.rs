@@ -6,16 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     id::KeyId,
     key::Der,
-    roots::party::{LoadedTrust, REPORTED_ROOTS_MAX},
+    roots::party::{LoadedTrust, REPORTED_ISSUERS_MAX, REPORTED_ROOTS_MAX},
     x509::CertificateFacts,
 };
 use tokio::sync::watch;
 
-/// The roots in one version of a program's files.
+/// The roots and the issuer in one version of a program's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProgramTrust {
     roots: BTreeSet<KeyId>,
     leaf_root: Option<KeyId>,
+    leaf_issuer: Option<KeyId>,
 }
 
 impl ProgramTrust {
@@ -23,10 +24,12 @@ impl ProgramTrust {
     /// is skipped, because the program cannot use it either.
     pub fn read(roots: &[Der], chain: &[Der]) -> Self {
         let read_facts = |certificate: &Der| CertificateFacts::read(certificate.as_bytes()).ok();
+        let issuer = chain.first().and_then(read_facts);
 
         Self {
             roots: roots.iter().filter_map(read_facts).map(|root| root.key_id.unwrap_or(root.public_key.id)).collect(),
-            leaf_root: chain.first().and_then(read_facts).and_then(|issuer| issuer.authority_key_id),
+            leaf_root: issuer.as_ref().and_then(|issuer| issuer.authority_key_id),
+            leaf_issuer: issuer.map(|issuer| issuer.public_key.id),
         }
     }
 }
@@ -75,6 +78,15 @@ impl Programs {
             extend_bounded(&mut trust.presented, &version.leaf_root);
         }
         combined
+    }
+
+    /// Returns the issuers of the leaves that the programs may present.
+    pub fn presented_issuers(&self) -> BTreeSet<KeyId> {
+        let registry = self.0.borrow();
+        let versions = registry.programs.values().flat_map(|program| program.loaded.iter().chain(&program.written));
+
+        let issuers: BTreeSet<KeyId> = versions.filter_map(|version| version.leaf_issuer).collect();
+        issuers.into_iter().take(REPORTED_ISSUERS_MAX).collect()
     }
 
     /// Returns whether a program with files from an earlier run has not reloaded since. It may never have loaded them.
@@ -150,11 +162,13 @@ mod tests {
 
     const OLD: KeyId = KeyId([1; 20]);
     const NEW: KeyId = KeyId([2; 20]);
+    const OLD_ISSUER: KeyId = KeyId([3; 20]);
+    const NEW_ISSUER: KeyId = KeyId([4; 20]);
 
     #[test]
     fn a_program_has_both_versions_of_its_files_until_it_has_reloaded() {
-        let old_files = ProgramTrust { roots: [OLD].into(), leaf_root: Some(OLD) };
-        let new_files = ProgramTrust { roots: [NEW].into(), leaf_root: Some(NEW) };
+        let old_files = ProgramTrust { roots: [OLD].into(), leaf_root: Some(OLD), leaf_issuer: Some(OLD_ISSUER) };
+        let new_files = ProgramTrust { roots: [NEW].into(), leaf_root: Some(NEW), leaf_issuer: Some(NEW_ISSUER) };
         let programs = Programs::default();
         let program = programs.register(Some(old_files));
 
@@ -164,11 +178,13 @@ mod tests {
         assert!(reloading.trusted_by_all.is_empty());
         assert_eq!(reloading.trusted_by_any, [OLD, NEW].into());
         assert_eq!(reloading.presented, [OLD, NEW].into());
+        assert_eq!(programs.presented_issuers(), [OLD_ISSUER, NEW_ISSUER].into());
 
         program.record_loaded(new_files);
         assert!(!programs.awaits_first_reload());
         let expected = LoadedTrust { presented: [NEW].into(), ..LoadedTrust::from_roots([NEW].into()) };
         assert_eq!(programs.combined_with(None), Some(expected));
+        assert_eq!(programs.presented_issuers(), [NEW_ISSUER].into());
 
         drop(program);
         assert_eq!(programs.combined_with(None), None);

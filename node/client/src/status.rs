@@ -83,6 +83,73 @@ pub struct StatusResponse {
     /// The same problems, each with its stable code.
     #[serde(default)]
     pub problem_details: Vec<ProblemEntry>,
+    /// The same problems grouped by cause, most urgent first. Older releases omit this field.
+    #[serde(default)]
+    pub causes: Vec<Cause>,
+}
+
+impl StatusResponse {
+    /// Returns the causes. An older server sends none, so each of its problems becomes one.
+    pub fn causes_or_problems(&self) -> Vec<Cause> {
+        if !self.causes.is_empty() {
+            return self.causes.clone();
+        }
+
+        let ungrouped = self.problems.iter().enumerate().map(|(position, message)| Cause {
+            summary: message.clone(),
+            problems: self.problem_details.get(position).cloned().into_iter().collect(),
+            ..Cause::default()
+        });
+        ungrouped.collect()
+    }
+}
+
+/// One thing that is wrong, with every problem that follows from it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Cause {
+    /// The kind of danger.
+    pub priority: Priority,
+    /// A human-readable description of what is wrong.
+    pub summary: String,
+    /// A human-readable description of what the cause endangers.
+    pub risk: String,
+    /// The operator's next step, unless `Summary` contains it.
+    pub advice: Option<String>,
+    /// A complete shell command. Read `Advice` first, because it states when the command applies.
+    pub command: Option<String>,
+    /// The IDs of the agents and programs that the cause is about.
+    pub parties: Vec<String>,
+    /// The problems that the cause explains. A problem can have several causes. Empty for a party that only delays a
+    /// procedure.
+    pub problems: Vec<ProblemEntry>,
+}
+
+impl Cause {
+    /// Returns the distinct codes of the problems, in their order.
+    pub fn codes(&self) -> Vec<&str> {
+        let mut codes = Vec::new();
+
+        for problem in &self.problems {
+            if !codes.contains(&problem.code.as_str()) {
+                codes.push(problem.code.as_str());
+            }
+        }
+        codes
+    }
+}
+
+/// The kind of danger of a cause, most urgent first. `waiting` ends by itself. Later releases may add values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(transform = crate::value::open_enum)]
+pub enum Priority {
+    Security,
+    Outage,
+    Waiting,
+    #[default]
+    #[serde(other)]
+    Other,
 }
 
 /// A problem that needs an operator's attention.
@@ -188,6 +255,9 @@ pub struct IssuerSummary {
     /// `live` or `retired`.
     #[serde(default)]
     pub phase: String,
+    /// `drained` (its certificates are being renewed for a withdrawal), `withdrawn` or `revoked`. `null` for any other
+    /// issuer.
+    pub condition: Option<String>,
 }
 
 /// A server in a list of members.

@@ -78,7 +78,11 @@ impl ServerContext {
 
     /// Returns this server's inputs for [`carrack_authority::plan::waits`].
     pub fn wait_presence(&self) -> Presence {
-        self.cluster.presence.observe(&self.replica, self.settings.polled_refresh_hint)
+        let remote_subscribers = self.status.reports.pending_subscribers(&self.replica.state().state, self.now());
+        Presence {
+            remote_subscribers,
+            ..self.cluster.presence.observe(&self.replica, self.settings.polled_refresh_hint)
+        }
     }
 
     /// Returns the expiry time of the certificate that `node` presents, if that certificate has expired and a newer one

@@ -5,8 +5,10 @@
 
 pub mod alerts;
 pub mod capacity;
+pub(crate) mod causes;
 pub mod federation;
 mod integration_problems;
+pub(crate) mod lagging_parties;
 pub mod lingering_leaves;
 pub mod lost_changes;
 pub mod meshes;
@@ -28,10 +30,9 @@ use carrack_authority::{
     plan::upgrade::{UpgradeProgress, upgrade},
     roots::root::Root,
 };
-use carrack_base::telemetry::problems::Problem;
 use carrack_client::status::{
     BundleAcknowledgementEntry, BundleStatus, CaSummary, IssuerSummary, LeaderEntry, MemberEntry, OlderServer,
-    ProblemEntry, RootSummary, StatusResponse, UpgradeStatus,
+    RootSummary, StatusResponse, UpgradeStatus,
 };
 
 use self::{replica::ReplicaSummary, reports::Reports};
@@ -96,10 +97,8 @@ pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
         bundle: Some(bundle(state)),
         ca: Some(ca(state, errors.into_iter().find(|(task, _)| !LOGIN_TASKS.contains(task)).map(|(_, text)| text))),
         problems: problems.iter().map(|problem| problem.message.clone()).collect(),
-        problem_details: problems
-            .into_iter()
-            .map(|Problem { code, message }| ProblemEntry { code: code.as_str().into(), message })
-            .collect(),
+        problem_details: problems.iter().cloned().map(causes::entry).collect(),
+        causes: causes::group(context, state, problems),
     }
 }
 
@@ -153,6 +152,21 @@ fn issuer_entry(state: &State, issuer: &Issuer) -> IssuerSummary {
             IssuerPhase::Live => "live".into(),
             IssuerPhase::Retired => "retired".into(),
         },
+        condition: issuer_condition(state, issuer).map(Into::into),
+    }
+}
+
+fn issuer_condition(state: &State, issuer: &Issuer) -> Option<&'static str> {
+    let revocation = state.revocation();
+
+    if revocation.revoked_issuers().find(&issuer.id).is_some() {
+        Some("revoked")
+    } else if revocation.is_issuer_withdrawn(&issuer.id) {
+        Some("withdrawn")
+    } else if revocation.is_issuer_drained(&issuer.id) {
+        Some("drained")
+    } else {
+        None
     }
 }
 

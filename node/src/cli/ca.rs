@@ -12,6 +12,7 @@ pub(crate) mod export;
 mod recovery_key;
 pub(super) mod restore_key;
 mod revoke;
+mod revoke_roots;
 pub(crate) mod rollback;
 pub mod rotation;
 pub(crate) mod rotation_plan;
@@ -23,7 +24,7 @@ use std::path::PathBuf;
 
 use carrack_authority::x509::pem::CERTIFICATE;
 use carrack_client::{
-    ca::{HaltRequest, IssuerRevocationRequest},
+    ca::{HaltRequest, IssuerRevocationRequest, RootRevocationsRequest},
     endpoints,
 };
 use clap::{ArgGroup, Subcommand};
@@ -152,7 +153,7 @@ pub enum CaCommand {
     },
     /// Revoke an issuer, a retired root, or a compromised server or datacenter everywhere. Affected certificates are
     /// rejected, and agents renew them
-    #[command(group = ArgGroup::new("what").required(true).args(["issuer", "server", "root", "datacenter"]))]
+    #[command(group = ArgGroup::new("what").required(true).args(["issuer", "server", "root", "compromised_roots", "datacenter"]))]
     Revoke {
         /// ID of the issuer to revoke, as shown by `carrack status`
         #[arg(long, value_name = "ID")]
@@ -165,6 +166,10 @@ pub enum CaCommand {
         /// replaced too
         #[arg(long, value_name = "ID")]
         root: Option<String>,
+        /// Revoke every root that is compromised or tainted, has a revoked issuer, or leads to a revoked root. Waits up
+        /// to 90 seconds for a running rotation and for the renewals
+        #[arg(long)]
+        compromised_roots: bool,
         /// Name of a compromised secondary datacenter, which may already be removed. Revokes its issuers, removes it,
         /// and rotates the root without cross-signing
         #[arg(long, value_name = "NAME")]
@@ -175,6 +180,9 @@ pub enum CaCommand {
         /// Revoke the issuer or root even if certificates under it are still in use
         #[arg(long)]
         force: bool,
+        /// Dry run for --root and --compromised-roots: show what would be removed, what blocks it, and what it cuts off
+        #[arg(long, conflicts_with_all = ["issuer", "server", "datacenter"])]
+        plan: bool,
     },
     /// Withdraw an issuer whose key is not compromised: renew its certificates, and then reject the old ones everywhere
     Withdraw(WithdrawArguments),
@@ -250,6 +258,16 @@ impl CaCommand {
                 revoke::revoke_datacenter(name, reason, client, output).await
             }
             Self::Dismiss(arguments) => arguments.run(client, output).await,
+            Self::Revoke { root, compromised_roots, reason, force, plan, .. } if *compromised_roots || *plan => {
+                let request = RootRevocationsRequest {
+                    root_id: root.clone(),
+                    compromised: *compromised_roots,
+                    reason: reason.clone(),
+                    force: *force,
+                    plan: *plan,
+                };
+                revoke_roots::run(&request, client, output).await
+            }
             Self::Revoke { root: Some(root), reason, force, .. } => {
                 revoke::revoke_root(root, reason, *force, client, output).await
             }
@@ -340,7 +358,8 @@ async fn revoke(
         Format::Table => {
             output.line(&format!(
                 "The issuer {issuer} is revoked {}. It can no longer sign certificates. Its server generates a new \
-                 issuer, and agents renew the affected certificates.",
+                 issuer, and agents renew the affected certificates. If that server is in a secondary, the secondary's \
+                 join secret is disabled too, and needs replacing.",
                 confirmation.scope()
             ))?;
             confirmation.print(output)?;

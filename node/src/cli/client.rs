@@ -117,6 +117,11 @@ impl Client {
         Self { datacenter, ..self }
     }
 
+    /// Returns whether `--dc` has selected a datacenter.
+    pub const fn has_datacenter(&self) -> bool {
+        self.datacenter.is_some()
+    }
+
     /// Returns whether requests carry a token.
     pub fn has_token(&self) -> bool {
         self.connection.token.is_some()

@@ -50,7 +50,7 @@ async fn each_problem_of_a_peer_is_truncated() {
 
     let reported = problems.iter().filter_map(|problem| problem.split_once("on server peer, "));
     let lengths: Vec<usize> = reported.map(|(_, text)| text.len()).collect();
-    assert_eq!(lengths, [2048; 14]);
+    assert_eq!(lengths, [2048; 15]);
 }
 
 #[tokio::test]
@@ -88,6 +88,7 @@ fn full_report(text: fn(&str) -> String) -> ReportResponse {
         refused_promotion_problem: Some(text("refused_promotion_problem")),
         exposed_wrapping_key_problem: Some(text("exposed_wrapping_key_problem")),
         catalog_problem: Some(text("catalog_problem")),
+        stalled_disk_problem: Some(text("stalled_disk_problem")),
     }
 }
 

@@ -337,14 +337,21 @@ impl ServerBuilder {
     }
 
     /// Creates the gRPC service that handles requests from other datacenters.
-    fn wan_service(&self, context: &ServerContext, log: &Arc<ReplicaLog>) -> WanService {
+    fn wan_service(&self, context: &Arc<ServerContext>, log: &Arc<ReplicaLog>) -> WanService {
         let providers = context.providers.clone();
         let replica = context.replica.clone();
         let signer = ProviderSigner { providers, replica, entropy: self.ports.entropy.clone() };
         let signer = Arc::new(signer);
         let stopped = context.stopped.clone();
         let rollback = context.cluster.rollback.clone();
-        WanService::new(WanParts { log: log.clone(), signer, shares: Arc::default(), rollback, stopped })
+        WanService::new(WanParts {
+            context: context.clone(),
+            log: log.clone(),
+            signer,
+            shares: Arc::default(),
+            rollback,
+            stopped,
+        })
     }
 
     async fn open_replica(

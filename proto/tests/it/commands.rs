@@ -13,6 +13,7 @@ mod crls;
 mod extended_names;
 mod golden;
 mod import;
+mod incidents;
 mod intentions;
 mod join_secrets;
 mod later;

@@ -11,7 +11,11 @@ use std::sync::{
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::stored::{self, Kind, Schema};
 use openraft::storage::IOFlushed;
-use tokio::sync::{mpsc, oneshot, watch};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::Instant,
+};
 
 use super::open::LogError;
 use crate::{
@@ -40,6 +44,9 @@ pub(super) enum Job {
     Stop { committed: Option<LogId>, done: oneshot::Sender<()> },
 }
 
+/// The time at which the writer started its current jobs. `None` while it is idle.
+pub(super) type BusySince = Arc<Mutex<Option<Instant>>>;
+
 /// The log writer, which owns the storage engine and the high-water file.
 pub(super) struct Writer {
     engine: Box<dyn Engine>,
@@ -48,6 +55,7 @@ pub(super) struct Writer {
     size_on_disk: Arc<AtomicU64>,
     /// Index of the last durable entry.
     durable: Arc<AtomicU64>,
+    busy_since: BusySince,
     /// The last entry known to be committed. Persisting it lets a restarted server apply entries without waiting for a
     /// leader. If a crash loses it, the state lacks the latest entries until there is a leader.
     committed: Option<LogId>,
@@ -69,8 +77,9 @@ impl Writer {
         fatal: FatalHook,
         size_on_disk: Arc<AtomicU64>,
         durable: Arc<AtomicU64>,
+        busy_since: BusySince,
     ) -> Self {
-        Self { engine, high_water, fatal, size_on_disk, durable, committed: None, written_committed: None }
+        Self { engine, high_water, fatal, size_on_disk, durable, busy_since, committed: None, written_committed: None }
     }
 
     /// Processes jobs until the queue is closed or a `Stop` job arrives.
@@ -79,7 +88,11 @@ impl Writer {
         self.update_size_on_disk();
 
         while jobs.recv_many(&mut queue, JOBS_PER_COMMIT_MAX).await > 0 {
-            match self.process_jobs(&mut queue).await {
+            *self.busy_since.lock() = Some(Instant::now());
+            let result = self.process_jobs(&mut queue).await;
+            *self.busy_since.lock() = None;
+
+            match result {
                 Ok(None) => {}
                 Ok(Some(stopped)) => {
                     drop(self);

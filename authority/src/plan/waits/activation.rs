@@ -136,7 +136,7 @@ impl<'a> Waits<'a> {
                 return None;
             }
 
-            let parties = PartyList::from_datacenters([&secondary.name]);
+            let parties = self.list_datacenter(&secondary.name);
             let wait = self.open(WaitKind::SecondaryActivation, Some(root.material.id), parties, root.phase_since);
             Some(wait.with_detail(Detail::Datacenter {
                 name: secondary.name.clone(),
@@ -205,7 +205,7 @@ impl<'a> Waits<'a> {
         let counts = reports.iter().map(|report| report.count);
         let count = if awaits_every_agent(self.state) { counts.max().unwrap_or_default() } else { counts.sum() };
 
-        PartyList { count, ..PartyList::new(PartyKind::Agent, names.into_iter().cloned().map(PartyId::Agent)) }
+        PartyList { count, ..self.list_parties(PartyKind::Agent, names.into_iter().cloned().map(PartyId::Agent)) }
     }
 
     /// After a lost key, the last agent may receive the root long after its publication, and reloads only then.
@@ -234,7 +234,7 @@ impl<'a> Waits<'a> {
             return None;
         }
 
-        let parties = PartyList::new(PartyKind::Server, names.iter().cloned().map(PartyId::Server));
+        let parties = self.list_parties(PartyKind::Server, names.iter().cloned().map(PartyId::Server));
         let wait = self.open(WaitKind::ServerIssuers, Some(root.material.id), parties, root.phase_since);
         Some(wait.with_detail(Detail::Servers(names)))
     }
@@ -258,7 +258,7 @@ impl<'a> Waits<'a> {
             Some(since) if missing == RemotePrerequisite::Agents => (WaitKind::RootReceiptInOutage, since),
             _ => (WaitKind::SecondaryReady, root.phase_since),
         };
-        let wait = self.open(kind, Some(root.material.id), PartyList::from_datacenters([name]), since);
+        let wait = self.open(kind, Some(root.material.id), self.list_datacenter(name), since);
 
         Some(wait.with_detail(Detail::Datacenter {
             name: name.clone(),

@@ -43,6 +43,15 @@ impl<'a> Waits<'a> {
         pending.filter_map(|pending| self.for_issuer(&pending)).collect()
     }
 
+    /// Returns the waits of one server's pending issuers under the active root.
+    pub fn of_new_issuers_on(&self, node: NodeId) -> Vec<Wait> {
+        let is_on_server = |id: KeyId| self.state.issuance().issuer(&id).is_some_and(|issuer| issuer.node == node);
+
+        let mut waits = self.of_new_issuers();
+        waits.retain(|wait| wait.key.is_some_and(is_on_server));
+        waits
+    }
+
     /// Returns the pending issuers that may sign now.
     pub fn releases(&self) -> Vec<(KeyId, Release)> {
         self.pending_issuers().filter_map(|pending| Some((pending.issuer.id, self.release(&pending)?))).collect()
@@ -185,9 +194,10 @@ impl<'a> Waits<'a> {
     }
 
     pub fn of_late_subscribers(&self) -> Option<Wait> {
-        let SubscriberList { count, named } = self.state.revocation().crls().late_subscribers(self.now);
+        let own = self.state.cluster().identity()?;
+        let late = self.state.revocation().crls().late_subscribers(self.now);
 
-        let mut subscribers = PartyList { count, ..PartyList::new(PartyKind::CrlSubscriber, named) };
+        let mut subscribers = PartyList::from_subscribers(&own.datacenter, &late);
         self.append_remote_subscribers(&mut subscribers, |report| report.late.count > 0);
         self.for_harmed_subscribers(WaitKind::CrlLate, subscribers)
     }
@@ -227,26 +237,33 @@ impl<'a> Waits<'a> {
         select_remote: impl Fn(&CrlReport) -> bool,
     ) -> PartyList {
         let behind = self.state.revocation().crls().subscribers().behind(revision);
-        let ids = behind.filter(|subscriber| select_local(subscriber)).map(|subscriber| &subscriber.id);
+        let selected: SubscriberList = behind.filter(|subscriber| select_local(subscriber)).collect();
 
-        let mut subscribers = PartyList::new(PartyKind::CrlSubscriber, ids);
+        let mut subscribers = PartyList::from_subscribers(self.own_datacenter(), &selected);
         self.append_remote_subscribers(&mut subscribers, select_remote);
         subscribers
     }
 
-    /// Another datacenter names only its late subscribers. Until then, they count as one.
     fn append_remote_subscribers(&self, subscribers: &mut PartyList, select: impl Fn(&CrlReport) -> bool) {
         let reports = self.state.revocation().subscribed_datacenters(self.state.cluster());
 
         for (name, report) in reports.filter(|(_, report)| select(report)) {
-            let mut named: Vec<_> = report.late.named.iter().map(|id| format!("{id} in datacenter {name}")).collect();
-            if named.is_empty() {
-                named.push(format!("subscribers in datacenter {name}"));
-            }
-
-            let count = report.late.count.max(1);
-            subscribers.append(PartyList { count, ..PartyList::new(PartyKind::CrlSubscriber, named) });
+            subscribers.append(self.list_remote_subscribers(name, report));
         }
+    }
+
+    /// The replicated report names only the late subscribers. Until then, the datacenter's status report names them.
+    /// Without either, they count as one.
+    fn list_remote_subscribers(&self, name: &Name, report: &CrlReport) -> PartyList {
+        let mut lists = [&report.late].into_iter().chain(self.presence.remote_subscribers.get(name));
+
+        let Some(behind) = lists.find(|list| !list.named.is_empty()) else {
+            let named = vec![format!("subscribers in datacenter {name}")];
+            return PartyList { kind: PartyKind::CrlSubscriber, named, ..self.list_datacenter(name) };
+        };
+
+        let named = behind.named.iter().map(|id| format!("{id} in datacenter {name}")).collect();
+        PartyList { named, ..PartyList::from_subscribers(name, behind) }
     }
 
     /// Returns the revision of the first set that has the existing CRLs of all `signers`.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{PartyList, Wait, WaitKind, Waits, rules::EMERGENCY_WAIT};
+use super::{Wait, WaitKind, Waits, rules::EMERGENCY_WAIT};
 use crate::{
     federation::Table,
     id::NodeId,
@@ -53,7 +53,7 @@ impl<'a> Waits<'a> {
         }
 
         let waits = first_keys.into_iter().map(|(name, (deadline, key))| {
-            let parties = PartyList::from_datacenters([name]);
+            let parties = self.list_datacenter(name);
             let wait = self.open(WaitKind::JwtKey, Some(key.public_key.id), parties, published_at(key));
             Wait { deadline: Some(deadline), ..wait }.harmful_if(deadline <= self.now)
         });
@@ -77,7 +77,7 @@ impl<'a> Waits<'a> {
         };
         let deadline = cluster.members().filter_map(|server| signs_until(server.node)).min()?;
 
-        let wait = self.open(WaitKind::JwtKeyRenewal, None, PartyList::from_datacenters([primary]), last_contact);
+        let wait = self.open(WaitKind::JwtKeyRenewal, None, self.list_datacenter(primary), last_contact);
         Some(Wait { deadline: Some(deadline), ..wait }.harmful_if(deadline.since(self.now) <= RENEWAL_MARGIN))
     }
 

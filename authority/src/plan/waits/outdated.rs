@@ -12,7 +12,7 @@ use crate::{
     revocation::tombstone::Withdrawn,
     roots::{
         mesh::MeshKind,
-        party::{KeyRemoval, PartyId, PartyRecord},
+        party::{KeyRemoval, PartyId, PartyRecord, REPORT_INTERVAL, REPORT_TIMEOUT, RemovedTrust},
         root::{Root, RootPhase},
     },
     spiffe::Name,
@@ -28,6 +28,7 @@ impl Waits<'_> {
         let mut waits = self.for_revoked_roots();
         waits.extend(self.for_missed_revocations());
         waits.extend(self.for_missing_roots());
+        waits.extend(self.for_withdrawn_leaves());
         waits.extend(self.state.federation().datacenters().flat_map(|other| self.for_outdated_secondary(&other.name)));
 
         for root in self.state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Prepared) {
@@ -92,17 +93,63 @@ impl Waits<'_> {
         });
         let last_jwt_key = jwt_keys.max();
 
-        let missed_by = |party: &PartyRecord| {
-            let last = last_leaf.filter(|_| party.trust.authorizes).max(last_jwt_key);
-            last.filter(|removal| removal.revision > party.last_contact)
+        let removals = &self.state.roots().parties().trust_removals;
+        let last_issuer = removals.get(&RemovedTrust::Issuer).copied();
+        let last_partner = removals.get(&RemovedTrust::Partner).copied();
+
+        // Every agent serves keys and bundles, but only one that authorizes connections enforces revocations.
+        let last_served = last_jwt_key.max(last_partner);
+        let last_enforced = last_leaf.max(last_issuer);
+        let unrecorded = self.unrecorded_withdrawal();
+
+        let missed_at = |party: &PartyRecord| {
+            let last = last_enforced.filter(|_| party.trust.authorizes).max(last_served);
+            if let Some(removal) = last.filter(|removal| removal.revision > party.last_contact) {
+                return Some(removal.at);
+            }
+            unrecorded.filter(|withdrawn_at| party.trust.authorizes && self.was_disconnected_at(party, *withdrawn_at))
         };
         let groups = self.verifiers_behind(|party| {
-            matches!(party.id, PartyId::Agent(_)) && self.is_disconnected(party) && missed_by(party).is_some()
+            matches!(party.id, PartyId::Agent(_)) && self.is_disconnected(party) && missed_at(party).is_some()
         });
 
         let agents = groups.first()?;
-        let since = agents.iter().filter_map(|party| missed_by(party)).min()?.at;
+        let since = agents.iter().filter_map(|party| missed_at(party)).min()?;
         Some(self.for_harmed(WaitKind::MissedRevocation, None, agents, since))
+    }
+
+    /// Returns the time of the latest withdrawal, if it predates the feature level that records its revision.
+    fn unrecorded_withdrawal(&self) -> Option<Timestamp> {
+        if self.state.roots().parties().trust_removals.contains_key(&RemovedTrust::Issuer) {
+            return None;
+        }
+        self.state.revocation().withdrawn_issuers().map(|(_, withdrawn_at)| withdrawn_at).max()
+    }
+
+    /// A server records a disconnection only at its first check after the party's report has timed out.
+    fn was_disconnected_at(&self, party: &PartyRecord, time: Timestamp) -> bool {
+        let detection_delay = REPORT_TIMEOUT + REPORT_INTERVAL;
+        party.disconnected_for(self.now).is_some_and(|duration| duration + detection_delay >= self.now.since(time))
+    }
+
+    fn for_withdrawn_leaves(&self) -> Vec<Wait> {
+        let withdrawn_at: BTreeMap<KeyId, Timestamp> =
+            self.state.revocation().withdrawn_issuers().map(|(issuer, time)| (issuer.id, time)).collect();
+        if withdrawn_at.is_empty() {
+            return Vec::new();
+        }
+
+        let first_withdrawal = |party: &PartyRecord| {
+            let presented = self.state.roots().parties().presented_issuers(&party.id);
+            presented.filter_map(|issuer| Some((*withdrawn_at.get(issuer)?, *issuer))).min()
+        };
+        let groups = self.verifiers_behind(|party| first_withdrawal(party).is_some());
+
+        let waits = groups.iter().filter_map(|group| {
+            let (since, issuer) = group.iter().filter_map(|party| first_withdrawal(party)).min()?;
+            Some(self.for_harmed(WaitKind::WithdrawnLeaf, Some(issuer), group, since))
+        });
+        waits.collect()
     }
 
     /// Lists each party once, under the first root in use that it cannot verify.
@@ -141,7 +188,7 @@ impl Waits<'_> {
 
         let open = |kind, root: KeyId, since| {
             let is_lasting = self.is_overdue(since) || !self.is_reachable(name);
-            self.open(kind, Some(root), PartyList::from_datacenters([name]), since).harmful_if(is_lasting)
+            self.open(kind, Some(root), self.list_datacenter(name), since).harmful_if(is_lasting)
         };
 
         let mut removed = trusted.iter().filter(|anchor| roots.mesh().find(anchor).is_none());

@@ -1,14 +1,19 @@
 //! Selects the parties that a wait covers, and summarizes them as a count and a few names.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 use super::{Urgency, Waits};
 use crate::{
     State,
+    access::acl::AccessorId,
     cluster::agent::LAGGING_NAMED_MAX,
     parameters::Parameters,
-    revocation::crl::subscriber::Subscriber,
-    roots::party::{PartyId, PartyRecord},
+    revocation::crl::subscriber::{Subscriber, SubscriberList},
+    roots::party::{LocatedParty, PartyId, PartyRecord},
     spiffe::Name,
     time::Timestamp,
 };
@@ -64,6 +69,10 @@ pub struct PartyList {
     pub kind: PartyKind,
     pub count: u64,
     pub named: Vec<String>,
+    /// The party behind each entry of `named`, such as a CRL subscriber's agent. Empty for kinds without a [`PartyId`].
+    pub owners: Vec<LocatedParty>,
+    /// The tokens that sent the reports of the named programs.
+    pub reporters: BTreeSet<AccessorId>,
     /// The expiry of the parties' last certificate, if they are listed only until then.
     pub lease: Option<Timestamp>,
 }
@@ -72,17 +81,26 @@ impl PartyList {
     pub fn new(kind: PartyKind, ids: impl IntoIterator<Item: fmt::Display>) -> Self {
         let mut ids = ids.into_iter().fuse();
         let named: Vec<_> = ids.by_ref().take(LAGGING_NAMED_MAX).map(|id| id.to_string()).collect();
-        Self { kind, count: (named.len() + ids.count()) as u64, named, lease: None }
+        let count = (named.len() + ids.count()) as u64;
+
+        Self { kind, count, named, owners: Vec::new(), reporters: BTreeSet::new(), lease: None }
     }
 
-    pub(super) fn from_datacenters<'a>(names: impl IntoIterator<Item = &'a Name>) -> Self {
-        Self::new(PartyKind::Datacenter, names.into_iter().cloned().map(PartyId::Datacenter))
+    pub(super) fn from_subscribers(datacenter: &Name, subscribers: &SubscriberList) -> Self {
+        let named = || subscribers.named.iter().take(LAGGING_NAMED_MAX);
+        let owners = named().map(|id| PartyId::for_subscriber(id).in_datacenter(datacenter)).collect();
+
+        Self { count: subscribers.count, owners, ..Self::new(PartyKind::CrlSubscriber, named()) }
     }
 
     pub(crate) fn append(&mut self, other: Self) {
         self.count = self.count.saturating_add(other.count);
+
         self.named.extend(other.named);
         self.named.truncate(LAGGING_NAMED_MAX);
+
+        self.owners.extend(other.owners);
+        self.owners.truncate(LAGGING_NAMED_MAX);
     }
 }
 
@@ -122,6 +140,26 @@ impl Urgency {
 }
 
 impl<'a> Waits<'a> {
+    pub(super) fn own_datacenter(&self) -> &'a Name {
+        &self.state.cluster().identity().expect("a datacenter has no parties before its bootstrap").datacenter
+    }
+
+    /// Lists parties that this datacenter records.
+    pub(super) fn list_parties(&self, kind: PartyKind, ids: impl IntoIterator<Item = PartyId>) -> PartyList {
+        let ids = Vec::from_iter(ids);
+        let named = || ids.iter().take(LAGGING_NAMED_MAX);
+
+        PartyList {
+            owners: named().map(|id| id.clone().in_datacenter(self.own_datacenter())).collect(),
+            reporters: named().filter_map(|id| self.state.roots().parties().reporter_of(id)).collect(),
+            ..PartyList::new(kind, &ids)
+        }
+    }
+
+    pub(super) fn list_datacenter(&self, name: &Name) -> PartyList {
+        self.list_parties(PartyKind::Datacenter, [PartyId::Datacenter(name.clone())])
+    }
+
     pub(super) fn awaits(&self, party: &PartyRecord) -> bool {
         self.urgency.awaits(party, self.now)
     }
@@ -157,7 +195,8 @@ impl<'a> Waits<'a> {
         let disconnected = group.iter().filter(|party| party.disconnected_for(self.now).is_some());
         let lease = disconnected.map(|party| self.lease(party)).max();
 
-        PartyList { lease, ..PartyList::new(PartyKind::from(&group[0].id), group.iter().map(|party| &party.id)) }
+        let ids = group.iter().map(|party| party.id.clone());
+        PartyList { lease, ..self.list_parties(PartyKind::from(&group[0].id), ids) }
     }
 
     fn lease(&self, party: &PartyRecord) -> Timestamp {

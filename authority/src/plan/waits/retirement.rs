@@ -7,7 +7,7 @@ use crate::{
     State,
     access::{acl::AccessorId, login::UNIX},
     id::KeyId,
-    issuance::{Grant, HolderId, Issuance},
+    issuance::{Grant, HolderId, Issuance, IssuanceRecord},
     levels::{LOADED_TRUST, readers::Reader},
     roots::{
         party::PartyId,
@@ -96,13 +96,21 @@ impl<'a> Waits<'a> {
 
     /// Classifies the certificates in use under a retired root. The list is incomplete while very many are awaited.
     pub fn renewals(&self, root: KeyId) -> impl Iterator<Item = (&'a Issuance, Renewal)> + use<'a> {
-        let renewals = Renewals { waits: *self, root, replaced_logins: OnceCell::new() };
         let issuance = self.state.issuance();
 
         // A drained root can still have millions of superseded records.
         let in_use = issuance.has_renewable_leaves(self.state.cluster(), &root).then(|| issuance.in_use_under(root));
-        let classified =
-            in_use.into_iter().flatten().map(move |record| (&record.issuance, renewals.classify(&record.issuance)));
+        self.classify(root, in_use.into_iter().flatten())
+    }
+
+    /// Classifies certificates under `root`, and stops once very many are awaited.
+    pub(super) fn classify<I: Iterator<Item = &'a IssuanceRecord>>(
+        &self,
+        root: KeyId,
+        records: I,
+    ) -> impl Iterator<Item = (&'a Issuance, Renewal)> + use<'a, I> {
+        let renewals = Renewals { waits: *self, root, replaced_logins: OnceCell::new() };
+        let classified = records.map(move |record| (&record.issuance, renewals.classify(&record.issuance)));
 
         let mut awaited = 0;
         classified.take_while(move |(_, renewal)| {
@@ -124,7 +132,7 @@ impl<'a> Waits<'a> {
                 RootDependency::NotRetired => (None, None),
             };
 
-            let parties = PartyList::from_datacenters([datacenter.unwrap_or(&own.datacenter)]);
+            let parties = self.list_datacenter(datacenter.unwrap_or(&own.datacenter));
             let wait = self.open(WaitKind::LeafExpiry, Some(root.material.id), parties, root.phase_since);
             Wait { deadline, detail: Detail::Dependency(dependency), ..wait }
         });
@@ -149,7 +157,7 @@ impl<'a> Waits<'a> {
             if reports_loads
                 && report.progress.for_root(&root.material.id).is_some_and(|progress| !progress.is_acknowledged)
             {
-                let parties = PartyList::from_datacenters([&secondary.name]);
+                let parties = self.list_datacenter(&secondary.name);
                 waits.push(self.open(WaitKind::LeafLoad, Some(root.material.id), parties, report.received_at));
             }
         }
@@ -157,7 +165,7 @@ impl<'a> Waits<'a> {
     }
 
     /// Returns whether a retired root is compromised or leads to a revoked root.
-    pub(crate) fn is_removed_early(&self, root: &Root) -> bool {
+    pub fn is_removed_early(&self, root: &Root) -> bool {
         let roots = self.state.roots();
 
         roots.tainted(&root.material.id).is_some_and(|tainted| tainted.is_compromised)
@@ -171,16 +179,18 @@ impl<'a> Waits<'a> {
             return Vec::new();
         }
 
-        let since = root.phase_since.max(self.last_renewal(&id).unwrap_or_default());
+        let issuers = self.state.issuance().issuers().filter(|issuer| issuer.root == id).map(|issuer| issuer.id);
+        let since = root.phase_since.max(self.last_renewal(issuers).unwrap_or_default());
         groups.iter().map(|group| self.open(WaitKind::LeafLoad, Some(id), self.summarize(group), since)).collect()
     }
 
-    fn last_renewal(&self, root: &KeyId) -> Option<Timestamp> {
+    /// Returns the time of the latest renewal of a leaf that one of these issuers has signed.
+    pub(super) fn last_renewal(&self, issuers: impl IntoIterator<Item = KeyId>) -> Option<Timestamp> {
         let log = self.state.issuance().log();
-        let issuers = self.state.issuance().issuers().filter(|issuer| issuer.root == *root);
 
-        let successors = issuers.flat_map(|issuer| log.for_issuer(issuer.id)).filter_map(|leaf| leaf.successor());
-        log.before(successors.max()? + 1).next().map(|record| record.recorded_at)
+        let leaves = issuers.into_iter().flat_map(|issuer| log.for_issuer(issuer));
+        let last_successor = leaves.filter_map(IssuanceRecord::successor).max()?;
+        log.before(last_successor + 1).next().map(|record| record.recorded_at)
     }
 
     fn for_local_renewals(&self, root: &Root) -> Vec<Wait> {
@@ -194,13 +204,20 @@ impl<'a> Waits<'a> {
             }
         }
 
-        let lists = [PartyKind::Agent, PartyKind::Server]
-            .map(|kind| PartyList::new(kind, holders.iter().filter(|holder| PartyKind::from(*holder) == kind)));
         let open = |parties| Wait {
             deadline,
             ..self.open(WaitKind::Renewal, Some(root.material.id), parties, root.phase_since)
         };
-        lists.into_iter().filter(|parties| parties.count > 0).map(open).collect()
+        self.list_holders(&holders).into_iter().map(open).collect()
+    }
+
+    /// Returns one list for the agents among `holders` and one for the servers, unless it would be empty.
+    pub(super) fn list_holders(&self, holders: &BTreeSet<PartyId>) -> Vec<PartyList> {
+        let lists = [PartyKind::Agent, PartyKind::Server].map(|kind| {
+            self.list_parties(kind, holders.iter().filter(|holder| PartyKind::from(*holder) == kind).cloned())
+        });
+
+        lists.into_iter().filter(|parties| parties.count > 0).collect()
     }
 
     /// Lists the unreachable secondaries with certificates in use. A reachable one lists its own holders.
@@ -211,7 +228,7 @@ impl<'a> Waits<'a> {
             let report = self.state.roots().progress_of(&secondary.name)?;
             let progress = report.progress.for_root(&root.material.id).filter(|progress| progress.current > 0)?;
 
-            let parties = PartyList::from_datacenters([&secondary.name]);
+            let parties = self.list_datacenter(&secondary.name);
             let wait = self.open(WaitKind::Renewal, Some(progress.root), parties, root.phase_since);
             Some(Wait { state: WaitState::NotBlocking, ..wait })
         });

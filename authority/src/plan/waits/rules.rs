@@ -233,6 +233,22 @@ declare_waits! {
         routine: Bound::Proceed(RENEWED_ISSUER_WAIT),
         emergency: Bound::Proceed(RENEWED_ISSUER_WAIT),
     }
+    IssuerRenewal {
+        name: "issuer_renewal",
+        change: "issuer",
+        description: "Before an issuer is withdrawn, the agents and servers replace its certificates",
+        harm: Harm::RejectsValid,
+        routine: Bound::Until("the certificates expire, or an operator forces the withdrawal"),
+        emergency: Bound::Until("the certificates expire, or an operator forces the withdrawal"),
+    }
+    IssuerLoad {
+        name: "issuer_load",
+        change: "issuer",
+        description: "Before an issuer is withdrawn, the connected programs load their renewed certificates",
+        harm: Harm::RejectsValid,
+        routine: Bound::Proceed(RELOAD_WAIT),
+        emergency: Bound::Proceed(RELOAD_WAIT),
+    }
     JwtKey {
         name: "jwt_key",
         change: "jwt_key",
@@ -276,9 +292,17 @@ declare_waits! {
     MissedRevocation {
         name: "missed_revocation",
         change: "revocation",
-        description: "A disconnected agent lacks the revocation of a JWT-SVID key, or authorizes connections and \
-            lacks that of a certificate",
+        description: "A disconnected agent still trusts a revoked JWT-SVID key or a deleted federated bundle. If it \
+            authorizes connections, this includes a revoked certificate, and a revoked or withdrawn issuer",
         harm: Harm::AcceptsRevoked,
+        routine: Bound::NotAwaited,
+        emergency: Bound::NotAwaited,
+    }
+    WithdrawnLeaf {
+        name: "withdrawn_leaf",
+        change: "issuer",
+        description: "A program still presents a certificate of a withdrawn issuer",
+        harm: Harm::RejectsValid,
         routine: Bound::NotAwaited,
         emergency: Bound::NotAwaited,
     }

@@ -132,6 +132,11 @@ impl Subscribers {
         self.by_id.get(id)
     }
 
+    /// Returns the token with which a subscriber without an agent has reported its latest certificate.
+    pub fn token_of(&self, id: &SubscriberId) -> Option<&ProgramToken> {
+        self.tokens.get(id)
+    }
+
     /// Returns the subscribers whose IDs sort after `id`, in order.
     pub fn after(&self, id: Option<SubscriberId>) -> impl Iterator<Item = &Subscriber> {
         self.by_id

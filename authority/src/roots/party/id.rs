@@ -18,6 +18,20 @@ pub enum PartyId {
     Datacenter(Name),
 }
 
+/// A party, and the datacenter that records it. An ID is unique only within one datacenter.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LocatedParty {
+    pub datacenter: Name,
+    pub id: PartyId,
+}
+
+impl LocatedParty {
+    /// Returns the name of a party that is itself a datacenter.
+    pub const fn as_datacenter(&self) -> Option<&Name> {
+        if let PartyId::Datacenter(name) = &self.id { Some(name) } else { None }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected agent/NODE, service/NAMESPACE/SERVICE/NAME or datacenter/NAME, as `carrack ca status` shows it")]
 pub struct InvalidPartyId;
@@ -26,6 +40,15 @@ impl PartyId {
     /// Returns the party that delivers the CRLs to a subscriber.
     pub fn for_subscriber(id: &SubscriberId) -> Self {
         id.agent().map_or_else(|| Self::Program(id.clone()), Self::Agent)
+    }
+
+    /// Returns whether the party runs on a host with workloads, which an operator can dismiss as destroyed.
+    pub const fn is_workload_host(&self) -> bool {
+        matches!(self, Self::Agent(_) | Self::Program(_))
+    }
+
+    pub fn in_datacenter(self, datacenter: &Name) -> LocatedParty {
+        LocatedParty { datacenter: datacenter.clone(), id: self }
     }
 }
 

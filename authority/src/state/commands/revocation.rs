@@ -7,6 +7,7 @@ use crate::{
     id::{KeyId, Serial},
     outcome::{Outcome, Rejection},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, Revocation, RevokedIssuer, exposure::IssuerSummary},
+    roots::party::RemovedTrust,
     spiffe::Name,
     state::{ApplyContext, State, check},
     time::Timestamp,
@@ -59,6 +60,7 @@ impl State {
         if self.cluster.primary().is_none() && self.roots.mesh().find(&revoked.root).is_none() {
             self.roots.mark_root_revoked(change, &revoked.root);
         }
+        self.roots.record_trust_removal(change, &self.cluster, RemovedTrust::Issuer);
         self.revocation.add_revoked_issuer(change, revoked);
     }
 

@@ -145,7 +145,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn check_may_revoke(&self, root: &Root, is_forced: bool) -> Result<(), Rejection> {
+    /// Fails unless the root is retired, no handback needs it and, without `is_forced`, none of its leaves is in use.
+    pub fn check_may_revoke(&self, root: &Root, is_forced: bool) -> Result<(), Rejection> {
         if root.phase != RootPhase::Retired {
             let reason = match root.phase {
                 RootPhase::Active => "the root still issues certificates; run `carrack ca rotate` first",

@@ -3,7 +3,7 @@
 use crate::{
     outcome::{Rejection, WatchKey},
     revocation::tombstone::{TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
-    roots::root::RootPhase,
+    roots::{party::RemovedTrust, root::RootPhase},
     state::{ApplyContext, State, check},
     time::Timestamp,
 };
@@ -24,7 +24,9 @@ impl State {
             Withdrawn::Issuer { issuer, .. } => {
                 self.issuance.retire_issuer(change, &issuer.id);
                 self.revocation.announce_crl_withdrawal(change);
+                self.roots.record_trust_removal(change, &self.cluster, RemovedTrust::Issuer);
             }
+            Withdrawn::Partner { .. } => self.roots.record_trust_removal(change, &self.cluster, RemovedTrust::Partner),
             _ => {}
         }
         true

@@ -6,14 +6,14 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use super::IssuanceState;
 use crate::{
     access::acme::{AcmeRevocation, COMPROMISED_KEY_TTL, KEY_COMPROMISE},
-    id::{KeyId, NodeId, Serial},
+    id::{KeyId, NodeId, Revision, Serial},
     issuance::{
         BACKDATING, DEADLINE_MAX, Grant, Holder, HolderId, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance,
         IssuanceLog, SLOT_BYTES_MAX, ServedPod, issuer::IssuerPhase,
     },
     levels::QUOTAS,
     outcome::{Rejection, WatchKey},
-    roots::root::RootPhase,
+    roots::{party::PartyId, root::RootPhase},
     spiffe::Identity,
     state::{ApplyContext, ClusterState, RevocationState, RootsState, check},
     x509::leaf_name::LeafName,
@@ -203,6 +203,26 @@ impl IssuanceState {
 
     pub(in crate::state) fn release_leaf(&mut self, change: &mut ApplyContext, serial: &Serial) {
         if self.issuances.release(serial) {
+            change.touch(WatchKey::Issuances);
+        }
+    }
+
+    /// Stops counting the leaves with these sequence numbers as in use, because the host of `holder` is destroyed.
+    pub(in crate::state) fn mark_gone(&mut self, change: &mut ApplyContext, holder: &PartyId, sequences: &[u64]) {
+        for sequence in sequences {
+            if self.issuances.mark_gone(*sequence, holder) {
+                change.touch(WatchKey::Issuances);
+            }
+        }
+    }
+
+    /// Counts the leaves that `holder` has received since a revision as in use again.
+    pub(in crate::state) fn unmark_gone(&mut self, change: &mut ApplyContext, holder: &PartyId, since: Revision) {
+        let leaves = self.issuances.gone_leaves_of(holder).filter(|record| record.index >= since.0);
+        let sequences: Vec<u64> = leaves.map(|record| record.sequence).collect();
+
+        for sequence in sequences {
+            self.issuances.unmark_gone(sequence);
             change.touch(WatchKey::Issuances);
         }
     }

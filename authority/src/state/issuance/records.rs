@@ -6,6 +6,7 @@ use super::IssuanceState;
 use crate::{
     id::Serial,
     issuance::{InternedKeys, IssuanceLog, ServedPod, trust::JwtKey},
+    roots::party::PartyId,
     state::{
         InvalidSnapshot, StateHead, StateRecord,
         differences::{Differences, Subject},
@@ -17,12 +18,13 @@ use crate::{
     x509::leaf_name::leaf_names,
 };
 
-/// The temporary data of an issuance log that is being restored. Revocations and pods wait here until it has indexes.
+/// The temporary data of an issuance log that is being restored. The facts about its leaves wait here for the indexes.
 #[derive(Default)]
 pub(in crate::state) struct PendingIssuances {
     keys: InternedKeys,
     pub(in crate::state) revoked: Vec<Serial>,
     pods: Vec<(u64, Arc<ServedPod>)>,
+    gone: Vec<(u64, PartyId)>,
 }
 
 impl IssuanceState {
@@ -40,6 +42,10 @@ impl IssuanceState {
 
         let pods = issuances.served_pods().map(|(sequence, pod)| StateRecord::LeafPod(sequence, pod.clone()));
         sections.add(Section::LeafPods, pods);
+
+        let gone =
+            issuances.gone_leaves().map(|(record, holder)| StateRecord::GoneLeaf(record.sequence, holder.clone()));
+        sections.add(Section::GoneLeaves, gone);
     }
 
     pub(in crate::state) fn load_head(&mut self, head: &StateHead) {
@@ -69,6 +75,10 @@ impl IssuanceState {
             }
             StateRecord::LeafPod(sequence, pod) => {
                 pending.pods.push((sequence, pod));
+                Ok(())
+            }
+            StateRecord::GoneLeaf(sequence, holder) => {
+                pending.gone.push((sequence, holder));
                 Ok(())
             }
             StateRecord::ServiceNames(record) => {
@@ -104,6 +114,15 @@ impl IssuanceState {
                 ));
             }
         }
+
+        for (sequence, holder) in pending.gone {
+            if !self.issuances.mark_gone(sequence, &holder) {
+                return Err(contradiction(
+                    format!("the destroyed holder of issuance record {sequence}"),
+                    "the record is not current, or already has such a holder",
+                ));
+            }
+        }
         Ok(())
     }
 
@@ -118,5 +137,10 @@ impl IssuanceState {
             StateRecord::for_assigned_names,
         );
         differences.table(Subject::JwtKeys, both.map(|part| &part.jwt_keys), StateRecord::JwtKey);
+
+        for (sequence, holder) in after.issuances.gone_since(&self.issuances) {
+            let record = |holder| StateRecord::GoneLeaf(sequence, holder);
+            differences.value(Subject::GoneLeaves, [None, Some(holder.clone())], record);
+        }
     }
 }

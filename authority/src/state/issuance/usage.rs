@@ -6,10 +6,13 @@ use super::IssuanceState;
 use crate::{
     access::acme::AcmeCredential,
     id::{KeyId, Revision},
-    issuance::{Grant, IssuanceRecord},
+    issuance::{Grant, IssuanceRecord, issuer::Issuer},
     levels::{PRUNING_AFTER_REVOCATION, ROTATIONS},
     outcome::Rejection,
-    roots::mesh::{MeshKind, ProxyCount},
+    roots::{
+        mesh::{MeshKind, ProxyCount},
+        party::PartyId,
+    },
     spiffe::Name,
     state::{ClusterState, check},
     text::error_text::counted,
@@ -39,6 +42,19 @@ impl IssuanceState {
         let issuers = self.issuers.values().filter(move |issuer| issuer.root == root);
         let records = issuers.flat_map(|issuer| self.issuances.for_issuer(issuer.id));
         records.filter(|record| self.issuances.is_in_use(record))
+    }
+
+    /// Returns the destroyed hosts whose last certificates come from the selected issuers.
+    pub fn gone_holders(&self, is_selected: impl Fn(&Issuer) -> bool) -> BTreeSet<&PartyId> {
+        let selected = self.issuers.values().filter(|issuer| is_selected(issuer));
+        let issuers: BTreeSet<KeyId> =
+            selected.map(|issuer| issuer.id).filter(|id| self.issuances.counts(id).gone > 0).collect();
+        if issuers.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let leaves = self.issuances.gone_leaves().filter(|(record, _)| issuers.contains(&record.issuance.issuer));
+        leaves.map(|(_, holder)| holder).collect()
     }
 
     /// Counts this datacenter's Istio certificates in use whose trust bundle is older than `revision`.
@@ -96,7 +112,8 @@ impl IssuanceState {
             ));
         }
 
-        let count = self.issuances.counts(issuer).current;
+        let counts = self.issuances.counts(issuer);
+        let count = counts.current - counts.gone;
         if count == 0 {
             return Ok(());
         }
@@ -123,7 +140,7 @@ impl IssuanceState {
         for issuer in self.issuers.values().filter(|issuer| issuer.root == *root) {
             let counts = self.issuances.counts(&issuer.id);
             let revoked = if cluster.supports(ROTATIONS) { counts.revoked } else { 0 };
-            usage.in_use += counts.current - revoked;
+            usage.in_use += counts.current - revoked - counts.gone;
             usage.unexpired += counts.unexpired;
 
             if counts.unexpired_revoked < counts.unexpired || !cluster.supports(PRUNING_AFTER_REVOCATION) {

@@ -4,12 +4,26 @@ use std::sync::Arc;
 
 use crate::{
     access::acl::{PolicyId, Token, resolve::Authorizer},
+    federation::Table,
     id::Revision,
     spiffe::Name,
     state::State,
+    time::Timestamp,
 };
 
 impl State {
+    /// Returns whether a new secondary has replicated its tokens and policies, or a new primary has finished the setup
+    /// that can create its first token.
+    pub fn has_initial_tokens(&self) -> bool {
+        if self.cluster.primary().is_none() {
+            // The setup precedes the first root.
+            return self.access.acl().bootstrapped() != Revision::default() || self.roots.mesh().active().is_some();
+        }
+
+        let is_replicated = |table| self.federation.replication_progress(table).last_contact != Timestamp::EPOCH;
+        is_replicated(Table::Tokens) && is_replicated(Table::Policies)
+    }
+
     /// Returns whether a token can change the whole datacenter, with `operator:write` or with `acl:write` in `default`.
     /// The writes of all other tokens are called delegated.
     pub fn is_operator(&self, token: &Token) -> bool {

@@ -1,6 +1,6 @@
 //! Determines which roots and keys an attacker can sign with.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use uuid::Uuid;
 
@@ -9,7 +9,7 @@ use crate::{
     levels::EXPOSURE,
     levels::PRIMARY_HISTORY,
     revocation::{exposure::RootWarning, tombstone::Withdrawn},
-    roots::root::Root,
+    roots::{root::Root, rotation::RotationCause},
     spiffe::Name,
     state::State,
     time::Timestamp,
@@ -59,6 +59,24 @@ impl State {
             || self.revocation.revoked_datacenter_under(&self.cluster, &root.material.id).is_some()
             || (self.cluster.primary().is_none() && self.revocation.was_root_revoked(&root.material.id))
             || self.has_lost_taint(root)
+    }
+
+    /// Returns the roots that must leave the trust bundle before their leaves expire: those that are compromised or
+    /// tainted, have a revoked issuer, or lead to a revoked root.
+    pub fn exposed_roots(&self) -> Vec<Arc<Root>> {
+        let compromise = self.roots.rotation().filter(|rotation| rotation.cause == RotationCause::Compromise);
+
+        let mut roots = self.roots.mesh().bundle();
+        roots.retain(|root| {
+            let id = root.material.id;
+
+            self.is_root_compromised(root)
+                || self.roots.tainted(&id).is_some()
+                || self.roots.revoked_root_behind(&self.cluster, &id).is_some()
+                || self.revocation.revoked_issuers().all().any(|revoked| revoked.root == id)
+                || compromise.is_some_and(|rotation| rotation.former == id)
+        });
+        roots
     }
 
     /// Returns whether a handback has banned the key of a root that it could not taint. That root was tainted after its

@@ -103,21 +103,25 @@ impl State {
         dependencies
     }
 
-    /// Fails if leaves under the root are in use in this datacenter, or if another datacenter has not reported that it
-    /// has none in use.
+    /// Fails if the root may still be in use.
     pub(in crate::state) fn check_drained(&self, root: &Root) -> Result<(), Rejection> {
+        let Some(usage) = self.usage_of_root(root) else { return Ok(()) };
+
+        let reason = format!(
+            "{usage}; `carrack ca status` shows what holds them. `--force` revokes the root anyway, and its \
+             certificates are then rejected until they are renewed"
+        );
+        Err(check::invalid(format!("the revocation of root {}", root.material.id), reason))
+    }
+
+    /// Describes the leaves under the root that are in use in this datacenter, or a datacenter that has not reported
+    /// that it has none in use. Returns `None` if the root is drained.
+    pub fn usage_of_root(&self, root: &Root) -> Option<String> {
         let id = root.material.id;
-        let refused = |reason: String| {
-            let reason = format!(
-                "{reason}; once the root is revoked, its certificates are rejected until they are renewed; use \
-                 `--force` to revoke it anyway"
-            );
-            Err(check::invalid(format!("the revocation of root {id}"), reason))
-        };
 
         let is_compromised = self.roots.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
         if !is_compromised && self.access.consul_dependency(root, self.now()).is_some() {
-            return refused("certificates that Consul issued under this root may be in use".into());
+            return Some("certificates that Consul issued under this root may be in use".into());
         }
 
         let own = self.root_progress(root, &[]);
@@ -125,7 +129,7 @@ impl State {
         let skips_proxies = is_compromised && self.cluster.supports(MESH_TRUST);
         let exempt = if skips_proxies { self.issuance.proxies_in_use(&id) } else { 0 };
         if own.current > exempt {
-            return refused(format!(
+            return Some(format!(
                 "the root has {} in use{}",
                 counted(own.current, "certificate"),
                 self.issuance.example_identities_under(&id)
@@ -136,7 +140,7 @@ impl State {
             let activation = self.roots.mesh().activation;
             let Some(report) = self.roots.progress_of(name).filter(|report| report.progress.activation == activation)
             else {
-                return refused(format!(
+                return Some(format!(
                     "datacenter `{name}` has not confirmed that it no longer uses certificates under this root"
                 ));
             };
@@ -146,12 +150,12 @@ impl State {
             if let Some(usage) = report.progress.for_root(&id)
                 && usage.current > exempt
             {
-                return refused(format!(
+                return Some(format!(
                     "the root has {} in use in datacenter `{name}`",
                     counted(usage.current, "certificate")
                 ));
             }
         }
-        Ok(())
+        None
     }
 }

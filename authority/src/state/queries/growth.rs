@@ -91,6 +91,7 @@ impl State {
             | Command::RevokeIssuer { .. }
             | Command::DrainIssuer(_)
             | Command::WithdrawIssuer(_)
+            | Command::ForceIssuerWithdrawal(_)
             | Command::StartRotation(_)
             | Command::PublishRotationRoot { .. }
             | Command::CrossSignRoot { .. }

@@ -1,14 +1,11 @@
 //! Lists the issuers of all datacenters. While a revoked issuer or root is still trusted, verifiers receive their
 //! certificates, to identify the issuer of a leaf that arrives without a chain.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::{
     id::{KeyId, NodeId},
-    issuance::{
-        IssuanceRecord,
-        issuer::{Issuer, IssuerReference},
-    },
+    issuance::issuer::{Issuer, IssuerReference},
     key::Der,
     levels::WITHDRAWN_ISSUERS,
     outcome::Rejection,
@@ -18,9 +15,6 @@ use crate::{
     time::Timestamp,
     x509::CertificateFacts,
 };
-
-/// How long a program may present a leaf after its renewal. Reload hooks run at most every 10 s.
-const RELOAD_ALLOWANCE: Duration = Duration::from_secs(12);
 
 impl State {
     /// Returns whether an issuer of this datacenter's server `node` is revoked.
@@ -75,19 +69,6 @@ impl State {
         self.recovery
             .takeovers()
             .any(|takeover| matches!(takeover.lost, LostServers::Own(_)) && issuer.created < takeover.revision)
-    }
-
-    /// Returns the leaves of a local issuer that programs may still present.
-    pub fn presented_leaves(&self, issuer: KeyId, now: Timestamp) -> impl Iterator<Item = &IssuanceRecord> {
-        let log = self.issuance.log();
-        let is_just_renewed = move |record: &IssuanceRecord| {
-            let successor = record.successor().and_then(|sequence| log.find_by_sequence(sequence));
-            successor.is_some_and(|successor| now.since(successor.recorded_at) < RELOAD_ALLOWANCE)
-        };
-
-        log.for_issuer(issuer)
-            .filter(move |record| record.issuance.not_after >= now)
-            .filter(move |record| log.is_in_use(record) || is_just_renewed(record))
     }
 
     /// Returns [`Self::revoked_keys`], the withdrawn issuers, and the cross-signed roots that have no tombstone because

@@ -123,7 +123,9 @@ impl State {
             | StateRecord::RootWarning(..)
             | StateRecord::MeshTrust(_)
             | StateRecord::Party(_)
+            | StateRecord::PartyDetails(..)
             | StateRecord::KeyRemoval(..)
+            | StateRecord::TrustRemoval(..)
             | StateRecord::ProxyReport(..) => self.roots.load_record(&self.cluster, &self.federation, record),
 
             StateRecord::Issuer(_)
@@ -133,6 +135,7 @@ impl State {
             | StateRecord::NamesOfIssuance(..)
             | StateRecord::LeafNames(..)
             | StateRecord::LeafPod(..)
+            | StateRecord::GoneLeaf(..)
             | StateRecord::ServiceNames(_)
             | StateRecord::AssignedNames(_)
             | StateRecord::JwtKey(_) => self.issuance.load_record(record, pending),

@@ -111,6 +111,9 @@ pub(in crate::state) enum Section {
     LoginAgents,
     CredentialHolders,
     Recovery,
+    PartyDetails,
+    TrustRemovals,
+    GoneLeaves,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -94,7 +94,9 @@ impl StateRecord {
             | Self::FormerTakeover(_)
             | Self::AwaitedHandback(_)
             | Self::Party(_)
+            | Self::PartyDetails(..)
             | Self::KeyRemoval(..)
+            | Self::TrustRemoval(..)
             | Self::Switchover(_)
             | Self::Recovery(_)
             | Self::HandbackHold => (false, true, false, Derived),
@@ -114,6 +116,7 @@ impl StateRecord {
             | Self::NamesOfIssuance(..)
             | Self::LeafNames(..)
             | Self::LeafPod(..)
+            | Self::GoneLeaf(..)
             | Self::UnforwardedRevocation(_)
             | Self::ChargedRevocation(..)
             | Self::Flow(_)

@@ -1,16 +1,16 @@
 //! Records which roots each party has loaded, and whether it is connected.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::RootsState;
 use crate::{
     id::{KeyId, NodeId},
-    levels::LOADED_TRUST,
+    levels::{LOADED_TRUST, PARTY_DETAILS},
     outcome::{Rejection, WatchKey},
     revocation::crl::subscriber::SubscriberId,
     roots::party::{
         KeyRemoval, LoadedTrust, Parties, PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport,
-        REPORTED_ROOTS_MAX,
+        REPORTED_ISSUERS_MAX, REPORTED_ROOTS_MAX, RemovedTrust,
     },
     spiffe::Name,
     state::{ApplyContext, ClusterState, check, revocation::crl_subscribers::check_subscriber_id},
@@ -94,7 +94,38 @@ impl RootsState {
             is_dismissed: false,
             token: unrenewed.map_or(report.token, |party| party.token),
         };
+
+        // Any token of the service can report in a program's name, so the status must name the actual sender.
+        let is_other_token = cluster.supports(PARTY_DETAILS) && report.token != party.token;
+        let reporter = report.token.filter(|_| is_other_token).map(|token| token.accessor);
+
         self.put_party(change, party);
+        self.parties.update_details(&report.id, |details| {
+            details.is_gone = false;
+            details.reporter = reporter;
+        });
+    }
+
+    /// Skips an invalid report, like [`Self::record_party_report`].
+    pub(in crate::state) fn record_presented_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &PartyId,
+        issuers: &BTreeSet<KeyId>,
+    ) {
+        if issuers.len() > REPORTED_ISSUERS_MAX {
+            return;
+        }
+
+        if self.parties.update_details(id, |details| details.presented_issuers.clone_from(issuers)) {
+            change.touch(WatchKey::Acknowledgements);
+        }
+    }
+
+    pub(in crate::state) fn record_party_gone(&mut self, change: &mut ApplyContext, id: &PartyId) {
+        if self.parties.update_details(id, |details| details.is_gone = true) {
+            change.touch(WatchKey::Acknowledgements);
+        }
     }
 
     pub(in crate::state) fn record_party_disconnection(
@@ -207,6 +238,17 @@ impl RootsState {
         }
     }
 
+    pub(in crate::state) fn record_trust_removal(
+        &mut self,
+        change: &ApplyContext,
+        cluster: &ClusterState,
+        kind: RemovedTrust,
+    ) {
+        if cluster.supports(PARTY_DETAILS) {
+            self.parties.trust_removals.insert(kind, KeyRemoval { revision: change.revision(), at: change.now });
+        }
+    }
+
     /// Limits the recorded times to `now`, after cluster time was set back.
     pub(in crate::state) fn clamp_party_times(&mut self, now: Timestamp) {
         self.parties.update_all(|party| {
@@ -217,6 +259,9 @@ impl RootsState {
 
         for (key, removal) in self.parties.key_removals.clone() {
             self.parties.key_removals.insert(key, KeyRemoval { at: removal.at.min(now), ..removal });
+        }
+        for (kind, removal) in self.parties.trust_removals.clone() {
+            self.parties.trust_removals.insert(kind, KeyRemoval { at: removal.at.min(now), ..removal });
         }
     }
 

@@ -105,6 +105,14 @@ impl RootsState {
             Section::KeyRemovals,
             parties.key_removals.iter().map(|(key, removal)| StateRecord::KeyRemoval(*key, *removal)),
         );
+        sections.add(
+            Section::PartyDetails,
+            parties.details.iter().map(|(id, details)| StateRecord::PartyDetails(id.clone(), details.clone())),
+        );
+        sections.add(
+            Section::TrustRemovals,
+            parties.trust_removals.iter().map(|(kind, removal)| StateRecord::TrustRemoval(*kind, *removal)),
+        );
     }
 
     pub(in crate::state) fn load_head(&mut self, head: &StateHead) {
@@ -199,6 +207,15 @@ impl RootsState {
             StateRecord::Party(party) => ensure_unique("a party", self.parties.put(party)),
             StateRecord::KeyRemoval(key, removal) => {
                 ensure_unique("the removal of a key", self.parties.key_removals.insert(key, removal))
+            }
+            StateRecord::PartyDetails(id, _) if self.parties.find(&id).is_none() => {
+                Err(contradiction(format!("the details of {id}"), "the party does not exist"))
+            }
+            StateRecord::PartyDetails(id, details) => {
+                ensure_unique("the details of a party", self.parties.details.insert(id, details))
+            }
+            StateRecord::TrustRemoval(kind, removal) => {
+                ensure_unique("the latest removal of trust", self.parties.trust_removals.insert(kind, removal))
             }
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
@@ -308,6 +325,16 @@ impl RootsState {
                 && !old.is_dismissed
             {
                 differences.value(Subject::Parties, [Some(old.clone()), Some(new.clone())], StateRecord::Party);
+            }
+        }
+
+        for change in self.parties.details.diff(&after.parties.details) {
+            if let DiffItem::Add(id, details) | DiffItem::Update { new: (id, details), .. } = change
+                && details.is_gone
+                && !self.parties.is_gone(id)
+            {
+                let record = |details| StateRecord::PartyDetails(id.clone(), details);
+                differences.value(Subject::Parties, [None, Some(details.clone())], record);
             }
         }
 

@@ -6,9 +6,9 @@ use carrack_authority::{
     Command, State,
     cluster::agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode, ProvenPod},
     id::Revision,
-    levels::{POD_AGENTS, readers::Reader},
+    levels::{GONE_HOSTS, POD_AGENTS, readers::Reader},
     revocation::crl::subscriber::SubscriberId,
-    roots::party::{PARTIES_PER_COMMAND_MAX, PartyCommand, PartyDisconnection, PartyId, PartyReport},
+    roots::party::{GoneParty, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyDisconnection, PartyId, PartyReport},
     time::Timestamp,
 };
 
@@ -83,10 +83,17 @@ impl Chooser<'_> {
         let report = |id| PartyReport { id, trust: state.roots().current_trust().into(), expires_at, token: None };
         let disconnect = |id| PartyDisconnection { id, server, last_contact: Revision(state.index()) };
 
-        Command::Party(match self.below(3) {
+        let leaves = Vec::from_iter(state.issuance().log().before(u64::MAX).take(2).map(|leaf| leaf.issuance.serial));
+        let gone = |id| GoneParty { id, leaves: leaves.clone() };
+        let with_issuers = |id| (id, state.issuance().issuers().map(|issuer| issuer.id).collect());
+
+        let variant_count = if state.cluster().supports(GONE_HOSTS) { 5 } else { 3 };
+        Command::Party(match self.below(variant_count) {
             0 => PartyCommand::Report(ids.into_iter().map(report).collect()),
             1 => PartyCommand::Disconnect(ids.into_iter().map(disconnect).collect()),
-            _ => PartyCommand::Dismiss(ids),
+            2 => PartyCommand::Dismiss(ids),
+            3 => PartyCommand::DismissGone(ids.into_iter().map(gone).collect()),
+            _ => PartyCommand::ReportIssuers(ids.into_iter().map(with_issuers).collect()),
         })
     }
 

@@ -4,7 +4,7 @@ use carrack_authority::{
     Command, State,
     id::NodeId,
     issuance::issuer::IssuerReference,
-    levels::{PROVIDER_CREDENTIALS, TENANT_SHARES, WITHDRAWN_ISSUERS},
+    levels::{AUDITED_FORCE, PROVIDER_CREDENTIALS, TENANT_SHARES, WITHDRAWN_ISSUERS},
     revocation::{Revocation, exposure::Dismissal},
     roots::root::Ca,
     time::Timestamp,
@@ -23,6 +23,10 @@ impl Chooser<'_> {
             let root = self.any_root(state, Ca::Mesh);
             let issuer =
                 IssuerReference { id, key_identifier: id, root, serial: serial(900), not_after: self.now.plus(DAY) };
+
+            if state.cluster().supports(AUDITED_FORCE) && self.once_in(3) {
+                return Command::ForceIssuerWithdrawal(issuer);
+            }
             return if self.once_in(2) { Command::DrainIssuer(issuer) } else { Command::WithdrawIssuer(issuer) };
         }
 

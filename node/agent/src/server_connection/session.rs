@@ -82,7 +82,8 @@ impl Session<'_> {
                     self.handle_response(response?)?;
                 }
                 Ok(()) = trust_reports.changed() => {
-                    let report = trust_reports.borrow_and_update().as_ref().map(loaded_trust_to_wire);
+                    let report = trust_reports.borrow_and_update().clone();
+                    let report = report.map(|report| loaded_trust_to_wire(&report.trust, &report.presented_issuers));
                     self.outgoing.retain(|request| !matches!(request, follow_request::Payload::LoadedTrust(_)));
                     self.outgoing.extend(report.map(follow_request::Payload::LoadedTrust));
                 }

@@ -534,10 +534,19 @@ async fn admit_caller(
     let _permit = api_state.lookups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
     let deadline = Instant::now() + TOKEN_LOOKUP_TIMEOUT;
     match timeout_at(deadline, replica.read_linearizable(deadline)).await {
-        Ok(Ok(applied)) => check(&applied),
+        Ok(Ok(applied)) => check(&applied).map_err(|refusal| retryable_while_starting(refusal, &applied.state)),
         // Without a leader, it is unknown whether the token exists. Return a retryable error, because a permanent
         // rejection would make the client discard the token.
         Ok(Err(error)) => Err(map_read_error(error)),
         Err(_) => Err(HttpError::NoLeader),
     }
+}
+
+/// Replaces the rejection of a token with a retryable error while a new datacenter does not have its tokens yet.
+fn retryable_while_starting(refusal: HttpError, state: &State) -> HttpError {
+    if !matches!(refusal, HttpError::AclNotFound | HttpError::PermissionDenied(_)) || state.has_initial_tokens() {
+        return refusal;
+    }
+
+    HttpError::Unavailable("this datacenter is still starting, and cannot check tokens yet; try again shortly".into())
 }

@@ -14,8 +14,9 @@ use carrack_server::{
     consul::EXPORT_BYTES_MAX,
     service::{
         ca_config::lost_keys,
-        compromise::{self, exposure},
+        compromise::{self, exposure, root_removal},
         import::finish::finish as finish_import,
+        issuer_withdrawal,
         login::dry_run,
         rotation::{self as rotations, meshes, root_csr, server_ca},
         switchover,
@@ -424,6 +425,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&REVOKE_ROOT, OperatorWrite, service!(rotations::revoke => true))
             .audited("root.revoke")
             .writes(Table::Ca),
+        route(&REVOKE_ROOTS, OperatorWrite, service!(root_removal::revoke)).audited("root.revoke").writes(Table::Ca),
         route(&REVOKE_SERVER, OperatorWrite, service!(compromise::revoke_server))
             .audited("compromise.report")
             .writes(Table::Ca),
@@ -497,9 +499,12 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&REVOKE_ISSUER, OperatorWrite, revoked_issuers::revoke)
             .audited("issuer.revoke")
             .writes(Table::RevokedIssuers),
-        route(&WITHDRAW_ISSUER, OperatorWrite, revoked_issuers::withdraw)
+        route(&WITHDRAW_ISSUER, OperatorWrite, service!(issuer_withdrawal::withdraw))
             .audited("issuer.withdraw")
             .writes(Table::Revocations),
+        route(&PLAN_ISSUER_WITHDRAWAL, OperatorWrite, service!(issuer_withdrawal::plan))
+            .audited_if_denied("issuer.withdraw")
+            .primary_fallback(),
         route(&LIST_SERVICE_NAMES, NamesRead, dns_names::list),
         route(&READ_DNS_DELEGATION, NamesRead, dns_names::read_delegation).any_namespace(),
         route(&CHANGE_DNS_DELEGATION, OperatorWrite, dns_names::change_delegation)

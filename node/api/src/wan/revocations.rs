@@ -97,6 +97,6 @@ impl WanService {
             return Err(Status::permission_denied("only the primary may search this datacenter's issuance log"));
         }
 
-        find_leaves(request.into_inner(), &state, self.parts.log.cluster_time()).map(Response::new)
+        find_leaves(&self.parts.context, &state, request.into_inner()).map(Response::new)
     }
 }

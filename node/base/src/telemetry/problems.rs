@@ -4,12 +4,23 @@
 #[cfg(test)]
 mod tests;
 
+use carrack_authority::roots::party::LocatedParty;
+
 /// A problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     pub code: ProblemCode,
     /// The details of this occurrence, with the commands that resolve it.
     pub message: String,
+    /// The parties whose condition fully explains the problem. Empty if the problem is a cause of its own.
+    pub subjects: Vec<LocatedParty>,
+}
+
+impl Problem {
+    #[must_use]
+    pub fn about(self, subjects: impl IntoIterator<Item = LocatedParty>) -> Self {
+        Self { subjects: subjects.into_iter().collect(), ..self }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +50,26 @@ pub struct ProblemDefinition {
     pub remedy: &'static str,
 }
 
+impl ProblemDefinition {
+    /// Returns the remedy with each Markdown link to the manual replaced by its text.
+    pub fn plain_remedy(&self) -> String {
+        let mut text = self.remedy.to_owned();
+
+        while let Some(middle) = text.find("](") {
+            let start = text[..middle].rfind('[');
+            let end = text[middle..].find(')');
+            let Some((start, length)) = start.zip(end) else { break };
+
+            text.replace_range(middle..=middle + length, "");
+            text.remove(start);
+        }
+        text
+    }
+}
+
 impl ProblemCode {
     pub fn with(self, message: impl Into<String>) -> Problem {
-        Problem { code: self, message: message.into() }
+        Problem { code: self, message: message.into(), subjects: Vec::new() }
     }
 
     /// Returns one problem with this code for each message.
@@ -110,6 +138,10 @@ problems! {
     DiskFull = "disk_full", Critical, Datacenter, "30s":
         "Too few servers have free disk space, so new certificates and other records are rejected.",
         "[Free disk space](../reference/servers.md#free-space) on a majority of the servers.";
+    DiskStalled = "disk_stalled", Critical, Datacenter, "30s":
+        "A server's writes to its data directory hang, so it applies no changes and issues no certificates.",
+        "Check that server's disk and file system. If it is the leader, kill its process, so that the other servers \
+         elect a new one.";
     PrimarySuperseded = "primary_superseded", Critical, Datacenter, "0s":
         "Another datacenter was promoted, so this former primary accepts no changes or certificate requests.",
         "[Reattach it](../runbooks/reattach.md), or stop its servers. If no operator promoted \
@@ -200,11 +232,11 @@ problems! {
          legitimate. Otherwise raise `audit.size_max`. See [retention](audit.md#retention).";
     RootCompromised = "root_compromised", Critical, Datacenter, "0s":
         "A tainted or compromised root is still in the trust bundle, or a root in it has cross-signed a revoked root.",
-        "Run the commands that `carrack status` prints: rotate the root if it is active, and then revoke it. See [a \
+        "Rotate the root if it is active, and then run `carrack ca revoke --compromised-roots`. See [a \
          server is compromised](../runbooks/compromised-server.md).";
     RevokedIssuerTrusted = "revoked_issuer_trusted", Critical, Datacenter, "0s":
         "An issuer is revoked, but verifiers that do not check revocations still accept it through its root.",
-        "Rotate the root, and then revoke it. See [an issuer's key is stolen](../runbooks/compromised-issuer.md).";
+        "Rotate the root, and then run `carrack ca revoke --compromised-roots`. See [an issuer's key is stolen](../runbooks/compromised-issuer.md).";
     RemovedDatacenterTrusted = "removed_datacenter_trusted", Warning, Datacenter, "0s":
         "A removed datacenter can still sign certificates under a trusted root.",
         "[Revoke the datacenter](../runbooks/compromised-datacenter.md), or run `carrack ca dismiss --datacenter \
@@ -301,7 +333,8 @@ problems! {
         "On the host with the copy, stop the agent, empty its data directory, and join it under a unique name.";
     AgentOverdue = "agent_overdue", Warning, Datacenter, "5m":
         "An agent has stopped renewing its own certificate, so the certificates of its workloads will expire.",
-        "Start the agent, and read its log. If the host no longer exists, run `carrack agent remove NAME`.";
+        "Start the agent, and read its log. If its host is destroyed, run `carrack ca dismiss --party agent/NAME \
+         --gone`.";
     AcmeCertificateOverdue = "acme_certificate_overdue", Warning, Datacenter, "5m":
         "An ACME client has not renewed a certificate that is past 80 % of its lifetime.",
         "Check the client's [renewal schedule](../guides/acme.md#renewal) and its log. If the client no longer exists, \
@@ -336,17 +369,18 @@ problems! {
          withdraw --issuer ID`. See [CRLs](../guides/crls.md).";
     CrlSubscribersLate = "crl_subscribers_late", Warning, Datacenter, "5m":
         "A verifier has not loaded the current CRLs. It may accept revoked certificates, and new issuers wait for it.",
-        "Start its agent, or fix its reload hook. If it no longer enforces CRLs, run `carrack ca crl-subscribers --remove \
-         ID` in its datacenter. See [CRLs](../guides/crls.md).";
+        "Start its agent, or fix its reload hook. If its host is destroyed, run `carrack ca dismiss --party ID --gone` \
+         in its datacenter. If it no longer enforces CRLs, run `carrack ca crl-subscribers --remove ID`. See [CRLs](../guides/crls.md).";
     PartyAcceptsRevoked = "party_accepts_revoked", Critical, Datacenter, "1m":
         "An agent, a program or the workloads of a former primary still trust a revoked root, or have missed a \
-         revocation.",
-        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` \
-         in its datacenter. See [parties that do not respond](waits.md).";
+         revocation or a withdrawal.",
+        "Start the party, or fix its reload hook. If its host is destroyed, run `carrack ca dismiss --party ID \
+         --gone` in its datacenter. See [parties that do not respond](waits.md).";
     PartyRejectsValid = "party_rejects_valid", Warning, Datacenter, "1m":
-        "An agent, a program or the workloads of a former primary lack a new root, and reject its certificates.",
-        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` \
-         in its datacenter. See [parties that do not respond](waits.md).";
+        "An agent, a program or the workloads of a former primary lack a new root, or present a certificate of a \
+         withdrawn issuer.",
+        "Start the party, or fix its reload hook. If its host is destroyed, run `carrack ca dismiss --party ID \
+         --gone` in its datacenter. See [parties that do not respond](waits.md).";
     JwtKeyUnpublished = "jwt_key_unpublished", Warning, Datacenter, "5m":
         "A datacenter lacks a key that signs JWT-SVIDs, or a secondary cannot publish its next keys.",
         "Restore the connection between the datacenters. Remove a lost secondary with `carrack federation remove`, or \

@@ -86,6 +86,55 @@ pub struct IssuerWithdrawalResponse {
     pub in_use: Vec<RevokedLeaf>,
     /// The reason why further certificates may be in use, or `null` if the count is reliable.
     pub unknown_reason: Option<String>,
+    /// Human-readable descriptions of the parties that the withdrawal waits for, with the commands that end the waits.
+    pub waits: Vec<String>,
+    /// Up to 16 hosts that were dismissed as gone, and whose last certificates the issuer has signed. The withdrawal
+    /// cuts them off if they still run.
+    pub gone_holders: Vec<String>,
+}
+
+/// Selects the roots to remove from the trust bundle.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootRevocationsRequest {
+    /// One root. This field or `Compromised` is required.
+    #[serde(rename = "RootID")]
+    pub root_id: Option<String>,
+    /// Selects every root that is compromised or tainted, has a revoked issuer, or leads to a revoked root.
+    pub compromised: bool,
+    /// An optional explanation for other operators, of at most 256 bytes.
+    pub reason: String,
+    /// Also removes the retired roots that have certificates in use.
+    pub force: bool,
+    /// Reports what the request would do, and changes nothing.
+    pub plan: bool,
+}
+
+/// The result of a request to remove roots, or its plan.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootRevocations {
+    /// The selected roots.
+    pub roots: Vec<RootRevocation>,
+    /// Whether the remaining roots will become removable without an operator's action. If so, send the request again.
+    pub waiting: bool,
+}
+
+/// The removal of one root.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootRevocation {
+    /// The root's key ID.
+    #[serde(rename = "RootID")]
+    pub root_id: String,
+    /// Whether this request has removed the root. `false` in a plan.
+    pub revoked: bool,
+    /// A human-readable reason why the root cannot be removed yet, or `null`.
+    pub blocker: Option<String>,
+    /// The number of certificates in use under the root, in all datacenters.
+    pub in_use_count: u64,
+    /// Up to 16 hosts that were dismissed as gone, and that the removal cuts off if they still run.
+    pub gone_holders: Vec<String>,
 }
 
 /// Names a retired root to taint or revoke.

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{OpenWait, OpenWaitState};
+use crate::status::Cause;
 
 /// The `Phase` of a rotation that is generating its root.
 pub const PHASE_GENERATING: &str = "making the root";
@@ -241,6 +242,8 @@ pub struct CaStatus {
     pub server_roots: Vec<ServerRootEntry>,
     /// Every open wait of this datacenter on a change of trust. Older releases omit this field.
     pub open_waits: Vec<OpenWait>,
+    /// The problems with roots and parties grouped by cause, most urgent first. Older releases omit this field.
+    pub causes: Vec<Cause>,
     /// The current cluster time.
     pub log_time: String,
 }
@@ -388,6 +391,9 @@ pub struct CaRoot {
     pub unattended_leaves: u64,
     /// Up to 16 connected agents and servers that have yet to renew a certificate.
     pub awaited_holders: Vec<String>,
+    /// Up to 16 hosts that were dismissed as gone, and whose last certificates are under this retired root. Its removal
+    /// cuts them off if they still run.
+    pub gone_holders: Vec<String>,
     /// For a retired root, the number of this datacenter's pod certificates in use. `UnattendedLeaves` excludes
     /// them.
     pub pod_certificates: u64,
@@ -417,6 +423,8 @@ pub struct UnattendedEntry {
     pub removed_holder: Option<String>,
     /// The agent or server that holds the certificate, if it is disconnected.
     pub disconnected_holder: Option<String>,
+    /// The datacenter that issued the certificate. Older releases omit this field.
+    pub datacenter: Option<String>,
 }
 
 /// A cross-signed certificate, which chains a root to an earlier one.

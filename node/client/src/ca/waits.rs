@@ -62,6 +62,10 @@ pub struct PartyDismissalRequest {
     pub parties: Vec<String>,
     /// Selects the agents and programs that have been disconnected for at least this long.
     pub disconnected_for: GoDuration,
+    /// Declares that the hosts of `Parties` are destroyed, so that their certificates no longer count as in use. Fails
+    /// for a connected party. Needs feature level 6.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub gone: bool,
     /// Lists the selected parties without dismissing them.
     pub plan: bool,
 }
@@ -76,6 +80,8 @@ pub struct PartyDismissalResponse {
     pub party_count: u64,
     /// Up to 1,000 of the selected parties.
     pub parties: Vec<String>,
+    /// With `Gone`, the number of the parties' certificates that no longer count as in use. Otherwise `null`.
+    pub gone_certificates: Option<u64>,
 }
 
 /// The roots that a program without an agent uses.
@@ -93,6 +99,9 @@ pub struct ProgramReportRequest {
     /// The roots of the certificates that the program may present.
     #[serde(rename = "PresentedRootIDs")]
     pub presented_roots: Vec<String>,
+    /// The issuers of the certificates that the program may present. Without any, a withdrawal waits 75 seconds.
+    #[serde(rename = "PresentedIssuerIDs")]
+    pub presented_issuers: Vec<String>,
     /// The expiry of the program's certificate, in RFC 3339 format.
     pub expires_at: String,
 }

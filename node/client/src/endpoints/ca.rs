@@ -99,6 +99,8 @@ endpoints! {
     TAINT_ROOT: PUT "/v1/carrack/ca/taint" (RetiredRootRequest) -> bool;
     /// Removes a retired root from the trust bundle.
     REVOKE_ROOT: PUT "/v1/carrack/ca/root-revocation" (RetiredRootRequest) -> bool;
+    /// Removes all compromised roots that are no longer in use from the trust bundle, or plans a removal.
+    REVOKE_ROOTS: PUT "/v1/carrack/ca/root-revocations" (RootRevocationsRequest) -> RootRevocations;
     /// Revokes a compromised server's issuers, and replaces the root that it could use. Idempotent. The root is rotated
     /// without cross-signing, after the server has been removed.
     REVOKE_SERVER: PUT "/v1/carrack/ca/server-revocation" (ServerRevocationRequest) -> ServerRevocationResponse;
@@ -117,6 +119,9 @@ endpoints! {
     REVOKE_ISSUER: PUT "/v1/carrack/issuer-revocation" (IssuerRevocationRequest) -> bool;
     /// Replaces an issuer whose key is not compromised, has its leaves renewed, and withdraws it once none is in use.
     WITHDRAW_ISSUER: PUT "/v1/carrack/issuer-withdrawal" (IssuerWithdrawalRequest) -> IssuerWithdrawalResponse;
+    /// Returns what the withdrawal of an issuer would wait for and cut off. It changes nothing.
+    PLAN_ISSUER_WITHDRAWAL: PUT "/v1/carrack/issuer-withdrawal/plan" (IssuerWithdrawalRequest)
+        -> IssuerWithdrawalResponse;
     /// Returns the CRLs of all roots and issuers in PEM format. Fails with 503 if the set is incomplete.
     READ_CRLS: GET "/v1/carrack/crl" () -> Text, BLOCKING;
     /// Returns the CRLs that have changed since `index`, for a subscriber.

@@ -4,7 +4,7 @@
 //! another server overwrites the record, the party's next report corrects it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -15,8 +15,8 @@ use std::{
 use carrack_authority::{
     Command, State,
     cluster::agent::AGENTS_MAX,
-    id::{NodeId, Revision},
-    levels::LOADED_TRUST,
+    id::{KeyId, NodeId, Revision},
+    levels::{LOADED_TRUST, PARTY_DETAILS},
     roots::party::{
         LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_MAX, PartyCommand, PartyConnection, PartyDisconnection, PartyId,
         PartyReport, REPORT_INTERVAL, REPORT_TIMEOUT,
@@ -46,6 +46,7 @@ const NO_STREAM: u64 = 0;
 /// The latest report of one party.
 struct Received {
     report: PartyReport,
+    presented_issuers: BTreeSet<KeyId>,
     /// The revision of this server's state when the report arrived.
     revision: Revision,
     stream: u64,
@@ -63,11 +64,17 @@ pub struct PartyReports {
 }
 
 /// Accepts the report of a program without an agent, or of this server.
-pub fn receive(context: &ServerContext, report: PartyReport) {
-    store(context, report, NO_STREAM, Some(Instant::now() + REPORT_TIMEOUT));
+pub fn receive(context: &ServerContext, report: PartyReport, presented_issuers: BTreeSet<KeyId>) {
+    store(context, report, presented_issuers, NO_STREAM, Some(Instant::now() + REPORT_TIMEOUT));
 }
 
-fn store(context: &ServerContext, report: PartyReport, stream: u64, expires_at: Option<Instant>) {
+fn store(
+    context: &ServerContext,
+    report: PartyReport,
+    presented_issuers: BTreeSet<KeyId>,
+    stream: u64,
+    expires_at: Option<Instant>,
+) {
     let state = &context.replica.state().state;
     let mut received = context.agent_feed.parties.received.lock();
 
@@ -78,13 +85,19 @@ fn store(context: &ServerContext, report: PartyReport, stream: u64, expires_at: 
     }
 
     let is_changed = received.get(&report.id).is_none_or(|previous| previous.report != report);
-    let is_unrecorded = state.roots().is_new_party_report(context.identity.node, &report);
+    let is_unrecorded = state.roots().is_new_party_report(context.identity.node, &report)
+        || has_new_issuers(state, &report.id, &presented_issuers);
     if state.cluster().supports(LOADED_TRUST) && (is_changed || is_unrecorded) {
         context.agent_feed.parties.changed.notify_one();
     }
 
     let revision = Revision(state.index());
-    received.insert(report.id.clone(), Received { report, revision, stream, expires_at, is_proposed: false });
+    let latest = Received { report, presented_issuers, revision, stream, expires_at, is_proposed: false };
+    received.insert(latest.report.id.clone(), latest);
+}
+
+fn has_new_issuers(state: &State, id: &PartyId, presented_issuers: &BTreeSet<KeyId>) -> bool {
+    state.cluster().supports(PARTY_DETAILS) && state.roots().parties().presented_issuers(id).ne(presented_issuers)
 }
 
 /// Accepts the reports on one agent's stream. Dropping it disconnects the agent, unless it has a newer stream.
@@ -100,8 +113,8 @@ impl AgentReporter {
         Self { context, id: PartyId::Agent(agent), stream }
     }
 
-    pub fn report(&self, trust: LoadedTrust) {
-        self.store(trust, Some(Instant::now() + REPORT_TIMEOUT));
+    pub fn report(&self, trust: LoadedTrust, presented_issuers: BTreeSet<KeyId>) {
+        self.store(trust, presented_issuers, Some(Instant::now() + REPORT_TIMEOUT));
     }
 
     /// Counts an older agent's receipt of the trust bundle at `revision` as loaded.
@@ -109,14 +122,14 @@ impl AgentReporter {
         let state = &self.context.replica.state().state;
 
         if revision >= state.revisions().bundle_revision() {
-            self.store(state.roots().current_trust(), None);
+            self.store(state.roots().current_trust(), BTreeSet::new(), None);
         }
     }
 
-    fn store(&self, trust: LoadedTrust, expires_at: Option<Instant>) {
+    fn store(&self, trust: LoadedTrust, presented_issuers: BTreeSet<KeyId>, expires_at: Option<Instant>) {
         let report =
             PartyReport { id: self.id.clone(), trust: Arc::new(trust), expires_at: Timestamp::EPOCH, token: None };
-        store(&self.context, report, self.stream, expires_at);
+        store(&self.context, report, presented_issuers, self.stream, expires_at);
     }
 }
 
@@ -157,9 +170,13 @@ pub async fn record_parties(context: Arc<ServerContext>) {
 }
 
 async fn commit_changes(context: &ServerContext) -> Result<(), StepError> {
-    let reports = take_reports(context, &context.replica.state().state);
-    for batch in reports.chunks(PARTIES_PER_COMMAND_MAX) {
+    let NewReports { parties, issuers } = take_reports(context, &context.replica.state().state);
+    for batch in parties.chunks(PARTIES_PER_COMMAND_MAX) {
         commit(context, PartyCommand::Report(batch.to_vec())).await?;
+    }
+    // The state keeps the issuers only of a party that it has recorded, so they come second.
+    for batch in issuers.chunks(PARTIES_PER_COMMAND_MAX) {
+        commit(context, PartyCommand::ReportIssuers(batch.to_vec())).await?;
     }
 
     let disconnections = take_disconnections(context, &context.replica.state().state);
@@ -169,15 +186,21 @@ async fn commit_changes(context: &ServerContext) -> Result<(), StepError> {
     Ok(())
 }
 
+#[derive(Default)]
+struct NewReports {
+    parties: Vec<PartyReport>,
+    issuers: Vec<(PartyId, BTreeSet<KeyId>)>,
+}
+
 /// Returns the reports that would change the state, and marks all reports as proposed.
-fn take_reports(context: &ServerContext, state: &State) -> Vec<PartyReport> {
+fn take_reports(context: &ServerContext, state: &State) -> NewReports {
     let own = context.identity.node;
     if !state.cluster().supports(LOADED_TRUST) || state.cluster().member(own).is_none() {
-        return Vec::new();
+        return NewReports::default();
     }
 
     let now = Instant::now();
-    let mut reports = Vec::new();
+    let mut reports = NewReports::default();
 
     for latest in context.agent_feed.parties.received.lock().values_mut() {
         let recorded = state.roots().parties().find(&latest.report.id);
@@ -194,7 +217,10 @@ fn take_reports(context: &ServerContext, state: &State) -> Vec<PartyReport> {
         latest.is_proposed = true;
 
         if is_due && state.roots().is_new_party_report(own, &latest.report) {
-            reports.push(latest.report.clone());
+            reports.parties.push(latest.report.clone());
+        }
+        if is_due && has_new_issuers(state, &latest.report.id, &latest.presented_issuers) {
+            reports.issuers.push((latest.report.id.clone(), latest.presented_issuers.clone()));
         }
     }
     reports

@@ -2,9 +2,11 @@
 
 use carrack_authority::{
     Command, State,
-    audit::{Actor, Transition},
+    audit::{Actor, Origin, Transition},
     id::Digest,
-    levels::AUDIT,
+    issuance::issuer::Issuer,
+    levels::{AUDIT, AUDITED_FORCE},
+    roots::rotation::RotationControl,
     spiffe::DEFAULT_NAMESPACE,
     state::{RecordChange, StateRecord},
 };
@@ -19,6 +21,8 @@ const VALUE_BYTES_MAX: usize = 16 << 10;
 const EXCERPT_BYTES: usize = 4 << 10;
 /// Maximum size of the changes in one record. Further changes are only counted.
 const CHANGES_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of destroyed hosts that one record names.
+const CUT_OFF_MAX: usize = 64;
 
 /// An object as the audit log shows it.
 pub struct Description {
@@ -40,10 +44,14 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
         .find_map(|state| state.cluster().member(proposal.proposer))
         .map(|member| &member.name);
 
+    let cut_off = cut_off_hosts(transition);
     let complete = |record: Record, differences: &[RecordChange]| {
         let (changes, changes_omitted) = describe_changes(differences, transition, describe);
         let target = main_target(&changes, &record.action, &proposal.command, after).unwrap_or(record.target);
-        Record { target, index: Some(after.index()), position: Some(*position), changes, changes_omitted, ..record }
+        let cut_off = if record.log == LogName::Changes { cut_off.clone() } else { Vec::new() };
+
+        let index = Some(after.index());
+        Record { target, index, position: Some(*position), cut_off, changes, changes_omitted, ..record }
     };
 
     let differences = before.differences(after);
@@ -54,7 +62,8 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
         } else {
             "success"
         };
-        let record = Record { handled_by, ..Record::for_request(origin, outcome, after.now()) };
+        let forced = before.cluster().supports(AUDITED_FORCE) && is_forced(&proposal.command, origin);
+        let record = Record { handled_by, forced, ..Record::for_request(origin, outcome, after.now()) };
         return vec![complete(record, &differences)];
     }
 
@@ -72,7 +81,29 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
             log == LogName::Changes && differences.iter().all(|difference| may_be_delegated(difference, transition));
         complete(Record { time, log, action, outcome, actor, is_delegated, ..Record::default() }, &differences)
     });
-    records.into_iter().filter(|record| !record.changes.is_empty()).collect()
+    records.into_iter().filter(|record| !record.changes.is_empty() || !record.cut_off.is_empty()).collect()
+}
+
+/// Returns whether the operator has passed `--force` or `--force-activate`.
+fn is_forced(command: &Command, origin: &Origin) -> bool {
+    match command {
+        // The response to a compromised server also forces the revocation of its issuers, under another action.
+        Command::RevokeIssuer { is_forced, .. } => *is_forced && command.audit_action() == Some(&origin.action),
+        Command::RevokeRoot { is_forced, .. } => *is_forced,
+        Command::ForceIssuerWithdrawal(_) | Command::ControlRotation { control: RotationControl::Force, .. } => true,
+        _ => false,
+    }
+}
+
+/// Names the destroyed hosts whose last certificates a change has invalidated, by removing their root or issuer.
+fn cut_off_hosts(Transition { before, after, .. }: &Transition) -> Vec<String> {
+    let is_removed = |issuer: &Issuer| {
+        let is_newly_rejected =
+            after.revocation().rejects_issuer(&issuer.id) && !before.revocation().rejects_issuer(&issuer.id);
+        is_newly_rejected || after.roots().mesh().find(&issuer.root).is_none()
+    };
+
+    before.issuance().gone_holders(is_removed).into_iter().take(CUT_OFF_MAX).map(ToString::to_string).collect()
 }
 
 /// Returns whether a command has changed something that [`State::differences`] does not compare.

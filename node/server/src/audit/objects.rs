@@ -262,7 +262,7 @@ fn prepared_query(record: &StateRecord, _: &State) -> Option<Object> {
     Some((format!("query/{}", query.label()), value))
 }
 
-fn membership(record: &StateRecord, _: &State) -> Option<Object> {
+fn membership(record: &StateRecord, state: &State) -> Option<Object> {
     let one_time_token =
         |expires_at: &dyn ToString, is_used: bool| json!({ "ExpiresAt": expires_at.to_string(), "Used": is_used });
 
@@ -284,6 +284,11 @@ fn membership(record: &StateRecord, _: &State) -> Option<Object> {
             (format!("crl-subscriber/{}", subscriber.id), json!({ "ExpiresAt": subscriber.expires_at.to_string() }))
         }
         StateRecord::Party(party) => (party.id.to_string(), json!({ "Dismissed": party.is_dismissed })),
+        StateRecord::PartyDetails(id, details) => (id.to_string(), json!({ "Gone": details.is_gone })),
+        StateRecord::GoneLeaf(sequence, holder) => {
+            let serial = state.issuance().log().find_by_sequence(*sequence)?.issuance.serial;
+            (holder.to_string(), json!({ "Gone": true, "SerialNumber": serial.to_string() }))
+        }
         StateRecord::Agent(agent) => {
             (format!("agent/{}", agent.node), json!({ "PublicKeySHA256": agent.public_key.to_string() }))
         }

@@ -21,7 +21,8 @@ pub struct ServerPresence {
 
 impl ServerPresence {
     pub fn observe(&self, replica: &Replica, refresh_hint: Option<Duration>) -> Presence {
-        Presence { absent_servers: self.absent(replica), leader: replica.status().leadership.leader, refresh_hint }
+        let leader = replica.status().leadership.leader;
+        Presence { absent_servers: self.absent(replica), leader, refresh_hint, ..Presence::default() }
     }
 
     /// Returns whether this server has been the leader for a minute.

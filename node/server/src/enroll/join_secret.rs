@@ -30,6 +30,8 @@ use tonic::Status;
 
 use crate::reconciler::{Step, StepError, Task, TaskScope, propose};
 
+pub(crate) const TASK_NAME: &str = "accept servers with the join secret";
+
 /// Minimum length of the secret. Anyone who receives a proof can test guesses offline, so a password is not enough.
 const SECRET_BYTES_MIN: usize = 32;
 const FILE_BYTES_MAX: usize = 4096;
@@ -159,7 +161,7 @@ impl JoinSecretTask {
 
 impl Task for JoinSecretTask {
     fn name(&self) -> &'static str {
-        "accept servers with the join secret"
+        TASK_NAME
     }
 
     fn scope(&self) -> TaskScope {

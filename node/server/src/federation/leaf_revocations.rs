@@ -8,7 +8,9 @@ use carrack_authority::{
     access::acl::AccessorId,
     federation::Datacenter,
     id::{KeyId, Serial},
-    issuance::{Grant, IssuanceRecord, issuer::IssuerPhase},
+    issuance::{Grant, IssuanceRecord},
+    levels::PARTY_DETAILS,
+    plan::waits::{Presence, Waits},
     revocation::{REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     text::error_text::counted,
@@ -21,17 +23,27 @@ use carrack_proto::{
     convert::wan::{
         MalformedMessage, key_id_from_wire, revocation_to_wire, serial_from_wire, uuid_from_wire, uuid_to_wire,
     },
-    wan::{self, FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, find_leaves_request::Subject},
+    wan::{
+        self, FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, WithdrawalProgress,
+        find_leaves_request::Subject,
+    },
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 use tonic::{Code, Status};
 
 use super::wan::WanChannels;
-use crate::reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope};
+use crate::{
+    context::ServerContext,
+    reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
+    service::{compromise::root_removal::GONE_HOLDERS_MAX, issuer_withdrawal},
+    status::reports::shorten,
+};
 
 /// Maximum number of leaves that one request revokes.
 pub const REVOKED_AT_ONCE_MAX: usize = REVOCATIONS_MAX / 10;
+/// Maximum number of waits that the primary accepts from a secondary's search.
+const WAITS_MAX: usize = 8;
 /// Timeout for the search of another datacenter's issuance log.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before revocations are forwarded again, if the primary has not replicated them back.
@@ -131,6 +143,7 @@ impl LeafSelector {
     /// leaves first, so that a repeated request makes progress.
     pub fn search(&self, state: &State, now: Timestamp) -> Vec<FoundLeaf> {
         let log = state.issuance().log();
+        let presence = Presence::default();
         let identity;
         let mut records: Vec<&IssuanceRecord> = match &self.owner {
             LeafOwner::Identity(id) => {
@@ -138,7 +151,9 @@ impl LeafSelector {
                 log.for_identity(&identity).collect()
             }
             LeafOwner::Token(accessor) => log.for_grant(&Grant::Token(*accessor)).collect(),
-            LeafOwner::DrainedIssuer(id) => state.presented_leaves(*id, now).take(REVOKED_AT_ONCE_MAX).collect(),
+            LeafOwner::DrainedIssuer(id) => {
+                Waits::new(state, now, &presence).presented_leaves(*id).take(REVOKED_AT_ONCE_MAX).collect()
+            }
         };
         records.retain(|record| record.issuance.not_after >= now && self.is_in_namespace(&record.issuance.identity));
 
@@ -158,20 +173,6 @@ impl LeafSelector {
             .collect()
     }
 
-    /// Returns the reason why a search of this datacenter could miss leaves.
-    pub fn incomplete_reason(&self, state: &State) -> Option<&'static str> {
-        let LeafOwner::DrainedIssuer(id) = &self.owner else { return None };
-
-        match state.issuance().issuer(id) {
-            Some(issuer) if issuer.phase == IssuerPhase::Live => {
-                Some("the issuer signs until its replacement is ready")
-            }
-            Some(issuer) if state.predates_recovery(issuer) => Some("a recovery has lost the records after the backup"),
-            Some(_) => None,
-            None => Some("the issuer's datacenter has no record of its certificates"),
-        }
-    }
-
     fn is_in_namespace(&self, identity: &Identity) -> bool {
         self.namespace.as_ref().is_none_or(|namespace| match identity {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => {
@@ -181,12 +182,13 @@ impl LeafSelector {
         })
     }
 
-    /// Searches a secondary's issuance log.
+    /// Searches a secondary's issuance log. The progress is empty unless the owner is a drained issuer.
     pub async fn search_in(
         &self,
         channels: &WanChannels,
+        state: &State,
         other: &Datacenter,
-    ) -> Result<Vec<FoundLeaf>, LeafSearchError> {
+    ) -> Result<(Vec<FoundLeaf>, WithdrawalProgress), LeafSearchError> {
         let subject = match &self.owner {
             LeafOwner::Identity(id) => Subject::SpiffeId(id.to_string()),
             LeafOwner::Token(accessor) => Subject::Accessor(uuid_to_wire(accessor.0)),
@@ -196,19 +198,40 @@ impl LeafSelector {
 
         let server = channels.connect_any(other).await.map_err(LeafSearchError::Wan)?;
         let mut client = server.wan();
-        let request = FindLeavesRequest { subject: Some(subject), namespace };
+        let reads_withdrawal = state.cluster().supports(PARTY_DETAILS);
+        let request = FindLeavesRequest { subject: Some(subject), namespace, reads_withdrawal };
         let response =
             call_with_timeout(SEARCH_TIMEOUT, request, |request| async move { client.find_leaves(request).await });
-        let response = response.await.map_err(|status| match status.code() {
-            Code::Unimplemented => LeafSearchError::Unsupported,
-            _ => LeafSearchError::Wan(channels.handle_failure(&server, &status)),
-        })?;
+        let response = match response.await {
+            Ok(response) => response,
+            Err(status) if status.code() == Code::Unimplemented => return Err(LeafSearchError::Unsupported),
+            // Below feature level 6, this is how a secondary says that further leaves may be in use.
+            Err(status)
+                if status.code() == Code::FailedPrecondition && matches!(self.owner, LeafOwner::DrainedIssuer(_)) =>
+            {
+                let unknown_reason = Some(shorten(status.message()));
+                return Ok((Vec::new(), WithdrawalProgress { unknown_reason, ..WithdrawalProgress::default() }));
+            }
+            Err(status) => return Err(LeafSearchError::Wan(channels.handle_failure(&server, &status))),
+        };
 
         let from_wire = |leaf: wan::FoundLeaf| {
             let serial = serial_from_wire(&leaf.serial).map_err(LeafSearchError::Malformed)?;
             Ok(FoundLeaf { serial, identity: leaf.identity, not_after: Timestamp(leaf.not_after_ms) })
         };
-        response.leaves.into_iter().take(REVOKED_AT_ONCE_MAX).map(from_wire).collect()
+        let leaves = response.leaves.into_iter().take(REVOKED_AT_ONCE_MAX).map(from_wire).collect::<Result<_, _>>()?;
+
+        Ok((leaves, bounded(&response.withdrawal.unwrap_or_default())))
+    }
+}
+
+fn bounded(progress: &WithdrawalProgress) -> WithdrawalProgress {
+    let limit = |texts: &[String], count| texts.iter().take(count).map(|text| shorten(text)).collect();
+
+    WithdrawalProgress {
+        unknown_reason: progress.unknown_reason.as_deref().map(shorten),
+        waits: limit(&progress.waits, WAITS_MAX),
+        gone_holders: limit(&progress.gone_holders, GONE_HOLDERS_MAX),
     }
 }
 
@@ -227,10 +250,22 @@ fn selector_from_wire(request: FindLeavesRequest) -> Result<LeafSelector, Malfor
 }
 
 /// Responds to the primary's search of this datacenter's issuance log.
-pub fn find_leaves(request: FindLeavesRequest, state: &State, now: Timestamp) -> Result<FindLeavesResponse, Status> {
+pub fn find_leaves(
+    context: &ServerContext,
+    state: &State,
+    request: FindLeavesRequest,
+) -> Result<FindLeavesResponse, Status> {
+    let reads_withdrawal = request.reads_withdrawal;
     let selector = selector_from_wire(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    if let Some(reason) = selector.incomplete_reason(state) {
-        return Err(Status::failed_precondition(reason));
+
+    let withdrawal = match selector.owner {
+        LeafOwner::DrainedIssuer(id) => Some(issuer_withdrawal::local_progress(context, state, id)),
+        LeafOwner::Identity(_) | LeafOwner::Token(_) => None,
+    };
+
+    // An older primary would take a response without leaves as permission to withdraw the issuer.
+    if !reads_withdrawal && let Some(WithdrawalProgress { unknown_reason: Some(reason), waits, .. }) = &withdrawal {
+        return Err(Status::failed_precondition([std::slice::from_ref(reason), waits].concat().join("; ")));
     }
 
     let to_wire = |leaf: FoundLeaf| wan::FoundLeaf {
@@ -238,5 +273,7 @@ pub fn find_leaves(request: FindLeavesRequest, state: &State, now: Timestamp) ->
         identity: leaf.identity,
         not_after_ms: leaf.not_after.0,
     };
-    Ok(FindLeavesResponse { leaves: selector.search(state, now).into_iter().map(to_wire).collect() })
+    let leaves = selector.search(state, context.now()).into_iter().map(to_wire).collect();
+
+    Ok(FindLeavesResponse { leaves, withdrawal: withdrawal.filter(|_| reads_withdrawal) })
 }

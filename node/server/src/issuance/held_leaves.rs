@@ -30,7 +30,8 @@ pub async fn report_held_leaves(context: &ServerContext, leaves: &LeafCache) {
         if !roots.is_empty() {
             let id = PartyId::Server(context.identity.name.clone());
             let trust = Arc::new(LoadedTrust { renewed: Some(roots), ..LoadedTrust::default() });
-            party_reports::receive(context, PartyReport { id, trust, expires_at: Timestamp::EPOCH, token: None });
+            let report = PartyReport { id, trust, expires_at: Timestamp::EPOCH, token: None };
+            party_reports::receive(context, report, BTreeSet::new());
         }
 
         if context.replica.wait_for(ROOTS, revision, deadline).await.is_err() {

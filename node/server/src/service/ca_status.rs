@@ -33,6 +33,7 @@ use carrack_client::ca::{
 use super::compromise::{
     describe_compromise_wait,
     exposure::{self, company_root_warning, revoked_issuer_advice, trusted_removed_datacenters},
+    root_removal::gone_holders,
 };
 use crate::{
     context::ServerContext,
@@ -44,6 +45,10 @@ use crate::{
 
 /// Maximum number of certificates that the status lists, per retired root, as not renewed by any agent.
 const UNATTENDED_LISTED_MAX: usize = 16;
+
+/// The problems that `TrustProblems` omits, because the entry of a root or an open wait has the same text.
+const HAVE_OWN_FIELDS: [ProblemCode; 3] =
+    [ProblemCode::RevokedIssuerTrusted, ProblemCode::CrlSubscribersLate, ProblemCode::JwtKeyUnpublished];
 
 /// The certificates that are in use under a retired root.
 #[derive(Default)]
@@ -65,18 +70,35 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
     }
     status.schedule_held = status.schedule_held.or_else(|| server.providers.schedule_blocker(state).map(Into::into));
 
-    let roots = alerts::compromised_roots(server, state).into_iter().map(|root| root.problem);
-    let others = exposure::problems(state).into_iter().chain(meshes::problems(server, state));
-    let others = others.chain(status::waits::problems(server, state).into_iter().filter(is_party_problem));
-    status.trust_problems = Some(roots.chain(others.map(|problem| problem.message)).collect());
+    for (entry, root) in status.roots.iter_mut().zip(state.roots().mesh().bundle()) {
+        if root.phase == RootPhase::Retired {
+            entry.gone_holders = gone_holders(server, state, root.material.id);
+        }
+    }
+
+    let problems = trust_problems(server, state);
+    let listed = problems.iter().filter(|problem| !HAVE_OWN_FIELDS.contains(&problem.code));
+    status.trust_problems = Some(listed.map(|problem| problem.message.clone()).collect());
+    status.causes = status::causes::group(server, state, problems);
 
     status.leader = remote_leader_name(server, state);
     status.halt_unknown = halt_unknown_reason(state, now, server.settings.halt_staleness_max);
     Ok(status)
 }
 
-const fn is_party_problem(problem: &Problem) -> bool {
-    matches!(problem.code, ProblemCode::PartyAcceptsRevoked | ProblemCode::PartyRejectsValid)
+/// Returns the problems with roots and parties.
+fn trust_problems(server: &ServerContext, state: &State) -> Vec<Problem> {
+    let compromised = alerts::compromised_roots(server, state).into_iter().map(|root| root.problem);
+    let mut problems = Vec::from_iter(ProblemCode::RootCompromised.each(compromised));
+
+    let roots = state.roots().mesh().bundle();
+    let with_revoked_issuer = roots.iter().filter_map(|root| revoked_issuer_advice(state, root));
+    problems.extend(ProblemCode::RevokedIssuerTrusted.each(with_revoked_issuer));
+
+    problems.extend(exposure::problems(state));
+    problems.extend(meshes::problems(server, state));
+    problems.extend(status::waits::problems(server, state));
+    problems
 }
 
 /// Returns the leader's name, unless this server is the leader.
@@ -132,6 +154,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
         .flatten(),
         server_roots: state.roots().server().bundle().iter().map(|root| server_root(state, root)).collect(),
         open_waits: waits(state, now, presence).iter().map(|wait| status::waits::entry(state, wait, now)).collect(),
+        causes: Vec::new(),
         log_time: now.to_string(),
     })
 }
@@ -242,7 +265,7 @@ fn root_entry(
 
     let waits = Waits::new(state, now, presence);
     let (pruning, remaining) = match root.phase {
-        RootPhase::Retired => (waits.of_pruning(root), remaining_leaves(&waits, id)),
+        RootPhase::Retired => (waits.of_pruning(root), remaining_leaves(state, &waits, id)),
         RootPhase::Prepared | RootPhase::Active => Default::default(),
     };
 
@@ -270,6 +293,7 @@ fn root_entry(
         unattended: remaining.unattended,
         unattended_leaves: remaining.unattended_count,
         awaited_holders: remaining.awaited_holders,
+        gone_holders: Vec::new(),
         pod_certificates,
         last_pod_refresh_at: last_pod_refresh_at.map(|time| time.to_string()),
         linkerd_certificates,
@@ -289,7 +313,7 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
     pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
 
-fn remaining_leaves(waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
+fn remaining_leaves(state: &State, waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
     let mut remaining = RemainingLeaves::default();
     let mut awaited = BTreeSet::new();
 
@@ -302,7 +326,7 @@ fn remaining_leaves(waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
             renewal => {
                 remaining.unattended_count += 1;
                 if remaining.unattended.len() < UNATTENDED_LISTED_MAX {
-                    remaining.unattended.push(unattended_entry(issuance, &renewal));
+                    remaining.unattended.push(unattended_entry(state, issuance, &renewal));
                 }
             }
         }
@@ -312,7 +336,7 @@ fn remaining_leaves(waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
     remaining
 }
 
-fn unattended_entry(leaf: &Issuance, renewal: &Renewal) -> UnattendedEntry {
+fn unattended_entry(state: &State, leaf: &Issuance, renewal: &Renewal) -> UnattendedEntry {
     let removed_holder = match (renewal, &leaf.holder.id) {
         (Renewal::HolderRemoved, HolderId::Agent(node)) => Some(format!("agent {node}")),
         (Renewal::HolderRemoved, HolderId::Server(node)) => Some(format!("server {node}")),
@@ -326,6 +350,7 @@ fn unattended_entry(leaf: &Issuance, renewal: &Renewal) -> UnattendedEntry {
         not_after: leaf.not_after.to_string(),
         abandoned: *renewal == Renewal::Abandoned,
         removed_holder,
+        datacenter: state.cluster().identity().map(|own| own.datacenter.to_string()),
         disconnected_holder: if let Renewal::Disconnected(holder) = renewal { Some(holder_name(holder)) } else { None },
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod exposure;
 mod provider_credentials;
+pub mod root_removal;
 
 use carrack_authority::{
     Command, Rejection, State,
@@ -122,7 +123,8 @@ pub async fn revoke_server(
         RevocationTarget::Own(_) => wrapping_key_warning(session.server(), node),
         RevocationTarget::Other(..) => inherited_key_warning(state, &target_datacenter, node),
     };
-    let warnings = root_warnings.chain(credentials_warning).chain(secrets_warning).chain(key_warning).collect();
+    let secret_warnings = [credentials_warning, secrets_warning, key_warning, join_secret_warning(session, other)];
+    let warnings = root_warnings.chain(secret_warnings.into_iter().flatten()).collect();
 
     Ok(ServerRevocationResponse {
         node: node.0,
@@ -133,6 +135,19 @@ pub async fn revoke_server(
         warnings,
         had_provider_credentials,
     })
+}
+
+/// The join secret is a local setting, so this server knows only whether its own datacenter has one.
+fn join_secret_warning(session: &dyn Session, other_datacenter: Option<&str>) -> Option<String> {
+    if other_datacenter.is_some() {
+        return None;
+    }
+
+    let file = session.server().settings.join_secret_file.as_ref()?.display();
+    Some(format!(
+        "the join secret is disabled, because the server could read it. Generate a new one with `openssl rand -base64 \
+         32`, and write it to {file} on every remaining server"
+    ))
 }
 
 /// Warns that other servers may share the wrapping key of this datacenter's server `node`. That key is a local
@@ -291,8 +306,8 @@ pub(super) fn describe_step(step: CompromiseStep, server: Option<NodeId>) -> Opt
         CompromiseBlocker::Halt => "issuing is halted: the root will be rotated after `carrack ca unhalt`".into(),
         CompromiseBlocker::BundleFull => format!(
             "there is no room for a new root: the bundle has {RETIRED_MAX} retired roots, and each still has \
-             certificates in use. Remove one with `carrack ca revoke --root ID --force`; its certificates are then \
-             rejected until they are renewed"
+             certificates in use. `carrack ca status` shows what holds them. As a last resort, `carrack ca revoke \
+             --root ID --force` removes a root, whose certificates are then rejected until they are renewed"
         ),
     })
 }

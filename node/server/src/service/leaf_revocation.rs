@@ -103,10 +103,11 @@ pub async fn revoke_all(
 
     let channels = &session.server().federation.wan;
     let searches =
-        join_all(state.federation().datacenters().map(|secondary| selector.search_in(channels, secondary))).await;
+        join_all(state.federation().datacenters().map(|secondary| selector.search_in(channels, state, secondary)))
+            .await;
     for (secondary, search) in state.federation().datacenters().zip(searches) {
         match search {
-            Ok(leaves) => commit_revocations(session, leaves, reason, &mut report).await?,
+            Ok((leaves, _)) => commit_revocations(session, leaves, reason, &mut report).await?,
             Err(error) => {
                 let unreached = UnreachedDatacenter { name: secondary.name.to_string(), reason: error.to_string() };
                 report.unreached_datacenters.push(unreached);

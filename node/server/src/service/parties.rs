@@ -5,15 +5,18 @@ use std::{collections::BTreeSet, sync::Arc};
 use carrack_authority::{
     Command, State,
     id::KeyId,
-    levels::LOADED_TRUST,
+    issuance::{Grant, HolderId, IssuanceRecord},
+    levels::{GONE_HOSTS, LOADED_TRUST},
     revocation::crl::subscriber::SubscriberId,
     roots::party::{
-        LoadedTrust, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId, PartyRecord, PartyReport, ProgramToken,
+        GONE_PROGRAM_LEAVES_MAX, GoneParty, LoadedTrust, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId, PartyRecord,
+        PartyReport, ProgramToken, REPORTED_ISSUERS_MAX,
     },
-    spiffe::Name,
+    spiffe::{Identity, Name, SpiffeId},
     text::redacted::Redacted,
     time::Timestamp,
 };
+use carrack_base::crl_subscriptions::escape_name;
 use carrack_client::ca::{PartyDismissalRequest, PartyDismissalResponse, ProgramReportRequest};
 
 use super::{ServiceError, Session, compromise::exposure::key_id};
@@ -40,20 +43,25 @@ pub fn report_program(
         return Err(ServiceError::Invalid("the program's certificate has expired: renew it first".into()));
     }
 
-    let mut trust = LoadedTrust::from_roots(root_ids("LoadedRootIDs", &request.loaded_roots)?);
-    trust.trusted_by_any.extend(root_ids("TrustedRootIDs", &request.trusted_roots)?);
-    trust.presented = root_ids("PresentedRootIDs", &request.presented_roots)?;
+    let mut trust = LoadedTrust::from_roots(key_ids("LoadedRootIDs", &request.loaded_roots)?);
+    trust.trusted_by_any.extend(key_ids("TrustedRootIDs", &request.trusted_roots)?);
+    trust.presented = key_ids("PresentedRootIDs", &request.presented_roots)?;
+
+    let presented_issuers = key_ids("PresentedIssuerIDs", &request.presented_issuers)?;
+    if presented_issuers.len() > REPORTED_ISSUERS_MAX {
+        return Err(ServiceError::Invalid(format!("PresentedIssuerIDs has more than {REPORTED_ISSUERS_MAX} entries")));
+    }
 
     let id = PartyId::Program(SubscriberId::for_service(service, &request.name));
     let expires_at = limit_expiry(state, &id, expires_at, server.now());
     let report = PartyReport { id, trust: Arc::new(trust), expires_at, token };
 
     state.roots().check_party_report(state.cluster(), &report)?;
-    party_reports::receive(server, report);
+    party_reports::receive(server, report, presented_issuers);
     Ok(())
 }
 
-fn root_ids(field: &str, ids: &[String]) -> Result<BTreeSet<KeyId>, ServiceError> {
+fn key_ids(field: &str, ids: &[String]) -> Result<BTreeSet<KeyId>, ServiceError> {
     ids.iter().map(|id| key_id(field, id)).collect()
 }
 
@@ -77,6 +85,10 @@ pub async fn dismiss(
     view.state().cluster().require(LOADED_TRUST)?;
 
     let parties = Vec::from_iter(select(view.state(), &request, session.now())?);
+    if request.gone {
+        return dismiss_gone(session, view.state(), &parties, &request).await;
+    }
+
     if !request.plan {
         for batch in parties.chunks(PARTIES_PER_COMMAND_MAX) {
             let proposed = session.propose(Command::Party(PartyCommand::Dismiss(batch.to_vec()))).await?;
@@ -85,19 +97,106 @@ pub async fn dismiss(
         }
     }
 
-    Ok(PartyDismissalResponse {
-        dismissed: !request.plan,
+    Ok(describe_dismissal(&parties, request.plan))
+}
+
+fn describe_dismissal(parties: &[PartyId], is_plan: bool) -> PartyDismissalResponse {
+    PartyDismissalResponse {
+        dismissed: !is_plan,
         party_count: parties.len() as u64,
         parties: parties.iter().take(LISTED_MAX).map(PartyId::to_string).collect(),
+        gone_certificates: None,
+    }
+}
+
+/// Dismisses parties whose hosts are destroyed, and stops counting their certificates as in use.
+async fn dismiss_gone(
+    session: &dyn Session,
+    state: &State,
+    parties: &[PartyId],
+    request: &PartyDismissalRequest,
+) -> Result<PartyDismissalResponse, ServiceError> {
+    // An absent host's programs may still run, so the operator must name each host.
+    if request.parties.is_empty() {
+        return Err(ServiceError::Invalid("Gone requires Parties: name each host that is destroyed".into()));
+    }
+    state.cluster().require(GONE_HOSTS)?;
+
+    let mut gone = Vec::new();
+    let mut certificate_count = 0;
+
+    for id in parties {
+        state.check_may_be_gone(id)?;
+
+        let leaves = leaves_in_use(state, id);
+        certificate_count += leaves.len() as u64;
+
+        let listed = if matches!(id, PartyId::Program(_)) { GONE_PROGRAM_LEAVES_MAX } else { 0 };
+        let serials = leaves.iter().take(listed).map(|record| record.issuance.serial);
+        gone.push(GoneParty { id: id.clone(), leaves: serials.collect() });
+    }
+
+    if !request.plan {
+        let proposed = session.propose(Command::Party(PartyCommand::DismissGone(gone))).await?;
+        session.latest_state_after(proposed.index).await;
+    }
+    Ok(PartyDismissalResponse {
+        gone_certificates: Some(certificate_count),
+        ..describe_dismissal(parties, request.plan)
     })
+}
+
+/// Returns the certificates that count as in use on behalf of an agent or a program.
+pub(crate) fn leaves_in_use<'a>(state: &'a State, id: &PartyId) -> Vec<&'a IssuanceRecord> {
+    let log = state.issuance().log();
+
+    let mut leaves = match id {
+        PartyId::Agent(name) => log.current_of_agent(name).collect(),
+        PartyId::Program(program) => leaves_of_program(state, program),
+        PartyId::Server(_) | PartyId::Datacenter(_) => Vec::new(),
+    };
+    leaves.retain(|record| log.is_in_use(record));
+    leaves
+}
+
+/// The issuance log does not name a program without an agent. Its default slot has the same host and directory as its
+/// ID. With another slot, its token and its certificate's expiry identify it, unless another instance shares both.
+fn leaves_of_program<'a>(state: &'a State, id: &SubscriberId) -> Vec<&'a IssuanceRecord> {
+    let Some((own, service)) = state.cluster().identity().zip(id.service()) else { return Vec::new() };
+    let identity = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
+
+    let of_service = state.issuance().log().for_identity(&Arc::new(Identity::Spiffe(identity)));
+    let without_agent = of_service.filter(|record| matches!(record.issuance.holder.id, HolderId::Login(_)));
+    let candidates: Vec<&IssuanceRecord> = without_agent.collect();
+
+    let has_own_slot = |record: &&IssuanceRecord| {
+        let Some((host, directory)) = record.issuance.holder.slot.split_once(':') else { return false };
+        SubscriberId::for_service(&service, &escape_name(&format!("{host}/files:{directory}"))) == *id
+    };
+    let in_own_slot: Vec<_> = candidates.iter().copied().filter(has_own_slot).collect();
+    if !in_own_slot.is_empty() {
+        return in_own_slot;
+    }
+
+    let Some(party) = state.roots().parties().find(&PartyId::Program(id.clone())) else { return Vec::new() };
+    let Some(token) = party.token else { return Vec::new() };
+
+    let mut matching = candidates;
+    matching.retain(|record| {
+        *record.issuance.grant == Grant::Token(token.accessor) && record.issuance.not_after == party.expires_at
+    });
+    if matching.len() == 1 { matching } else { Vec::new() }
 }
 
 fn select(state: &State, request: &PartyDismissalRequest, now: Timestamp) -> Result<BTreeSet<PartyId>, ServiceError> {
     match (request.parties.len(), request.disconnected_for.get()) {
-        (1..=PARTIES_PER_COMMAND_MAX, None) => request.parties.iter().map(|text| find_party(state, text)).collect(),
+        (1..=PARTIES_PER_COMMAND_MAX, None) => {
+            let find = if request.gone { find_host } else { find_party };
+            request.parties.iter().map(|text| find(state, text)).collect()
+        }
         (0, Some(minimum)) => {
             let is_selected = |party: &&PartyRecord| {
-                matches!(party.id, PartyId::Agent(_) | PartyId::Program(_))
+                party.id.is_workload_host()
                     && !party.is_dismissed
                     && party.disconnected_for(now).is_some_and(|duration| duration >= minimum)
             };
@@ -107,6 +206,22 @@ fn select(state: &State, request: &PartyDismissalRequest, now: Timestamp) -> Res
             "set either Parties, with up to {PARTIES_PER_COMMAND_MAX} IDs, or DisconnectedFor"
         ))),
     }
+}
+
+/// Like [`find_party`], but also finds a removed agent by its certificates, and the agent of a CRL subscriber.
+fn find_host(state: &State, text: &str) -> Result<PartyId, ServiceError> {
+    let host = match text.parse() {
+        Ok(PartyId::Program(subscriber)) => PartyId::for_subscriber(&subscriber),
+        Ok(id) => id,
+        Err(_) => return find_party(state, text),
+    };
+
+    if let PartyId::Agent(name) = &host
+        && state.issuance().log().current_of_agent(name).next().is_some()
+    {
+        return Ok(host);
+    }
+    find_party(state, &host.to_string())
 }
 
 fn find_party(state: &State, text: &str) -> Result<PartyId, ServiceError> {
@@ -126,7 +241,8 @@ fn find_party(state: &State, text: &str) -> Result<PartyId, ServiceError> {
         PartyId::Program(subscriber) if state.revocation().crls().subscribers().find(subscriber).is_some() => Ok(id),
         _ if state.roots().parties().find(&id).is_some() => Ok(id),
         _ => Err(ServiceError::NotFound(format!(
-            "this datacenter has no party `{redacted}`; `carrack ca status` in the party's datacenter shows its ID"
+            "this datacenter has no party `{redacted}`; `carrack status` shows the ID of each party that is behind, \
+             and `--dc` selects another datacenter"
         ))),
     }
 }

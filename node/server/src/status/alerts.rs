@@ -11,14 +11,14 @@ use carrack_authority::{
     id::{KeyId, NodeId},
     plan::{
         compromise::{CompromiseBlocker, CompromiseStep, respond, respond_to_datacenter},
-        rotate::{RotationPlan, replaces_cross_signer, rotate},
-        waits::{Detail, Presence, Wait, WaitKind, WaitState},
+        rotate::{RotationPlan, blocking_waits, replaces_cross_signer, rotate},
+        waits::{Detail, Presence, Wait, WaitKind, WaitState, Waits},
     },
     revocation::crl::CrlGap,
     roots::{
         mesh::OutdatedMesh,
         root::{Root, RootPhase},
-        rotation::{Rotation, RotationCause},
+        rotation::{Rotation, RotationCause, UNREACHABLE_AFTER},
     },
     spiffe::Name,
     time::Timestamp,
@@ -31,6 +31,9 @@ use crate::{agent_feed::AgentFeedContext, context::ServerContext, leader::rotate
 /// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
 /// minutes.
 const STALLED_AFTER: Duration = Duration::from_secs(300);
+
+/// The command that removes the exposed roots without cutting off a program, formatted for a message.
+pub(crate) const REVOKE_ALL: &str = "`carrack ca revoke --compromised-roots`";
 
 /// A root in the trust bundle that is compromised or tainted, or leads to a revoked root.
 #[derive(Clone, Debug)]
@@ -97,58 +100,103 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
         (None, None) => return None,
     };
 
-    let step = server.map(|server| respond(state, server));
-    let step = step.or_else(|| datacenter.map(|revoked| respond_to_datacenter(state, revoked)));
-    let revoke = format!("`carrack ca revoke --root {id} --force`");
-    Some(match (root.phase, state.roots().rotation()) {
-        (RootPhase::Active, _) => format!(
-            "the {subject} is still active, so new certificates are issued under it. {}; then remove the root with \
-             {revoke}",
-            replacement_step(state, server.map(|server| server.node), step)
+    Some(match root.phase {
+        RootPhase::Active => format!(
+            "the {subject} is still active, so new certificates are issued under it. {}; then run {REVOKE_ALL}",
+            replacement_advice(state, root)
         ),
-        (RootPhase::Prepared, Some(rotation)) => format!(
-            "the {subject} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with \
-             `carrack ca rollback {0}`, or let it finish; in both cases the leader then rotates to a safe root",
-            rotation.id
-        ),
-        _ => format!(
-            "the {subject} is still in the trust bundle, so verifiers accept any certificate under it. Remove it with \
-             {revoke}; certificates under it are then rejected until they are renewed (`carrack ca status` lists \
-             them)"
+        RootPhase::Prepared => format!("the {subject} is in the trust bundle. {}", replacement_advice(state, root)),
+        RootPhase::Retired => format!(
+            "the {subject} is still in the trust bundle, so verifiers accept any certificate under it. {}",
+            removal_advice(state, root)
         ),
     })
 }
 
 /// Describes a root that is not compromised itself, but makes verifiers accept the root `revoked`.
 fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
-    let id = root.material.id;
-    let revoke = format!("`carrack ca revoke --root {id} --force`");
-
-    let next = match root.phase {
-        RootPhase::Retired => format!(
-            "The leader removes it once its certificates are renewed (`carrack ca status` lists them). To remove it \
-             now, run {revoke}"
-        ),
-        _ if state.roots().rotation().is_some()
-            || state.cluster().is_halted()
-            || state.cluster().primary().is_some() =>
-        {
-            format!("{}; the leader then removes the root", replacement_step(state, None, None))
-        }
-        _ if replaces_cross_signer(state, root) => "The leader rotates the root, and then removes it".into(),
-        _ if is_generated(&root.material) => "Run `carrack ca rotate`; the leader then removes the root".into(),
-        _ => {
-            "carrack never replaces a root that an operator has supplied for this reason. Rotate to a root with a new \
-              key, for example with `carrack ca csr` and `carrack ca import`; the leader then removes this one"
-                .into()
-        }
+    let next = if root.phase == RootPhase::Retired {
+        removal_advice(state, root)
+    } else {
+        format!("{}; the leader then removes the root", replacement_advice(state, root))
     };
 
     format!(
         "verifiers accept certificates under the revoked or compromised root {revoked} through a cross-signed \
-         certificate, as long as the {} root {id} is in the trust bundle. {next}",
-        root.phase.as_str()
+         certificate, as long as the {} root {} is in the trust bundle. {next}",
+        root.phase.as_str(),
+        root.material.id
     )
+}
+
+/// Returns how an exposed root that is retired leaves the trust bundle.
+pub(crate) fn removal_advice(state: &State, root: &Root) -> String {
+    let is_automatic = Waits::new(state, state.now(), &Presence::default()).is_removed_early(root);
+    let step = if is_automatic {
+        format!("The leader removes it once its certificates are renewed, and {REVOKE_ALL} waits for that")
+    } else {
+        format!("Run {REVOKE_ALL}, which removes it once its certificates are renewed")
+    };
+
+    format!(
+        "{step}. Only if you cannot wait, `carrack ca revoke --root {} --force` has them rejected immediately",
+        root.material.id
+    )
+}
+
+/// Returns the operator's next step for an exposed root that is active or prepared.
+pub(crate) fn replacement_advice(state: &State, root: &Root) -> String {
+    let id = root.material.id;
+    let rotation = state.roots().rotation();
+    if let Some(rotation) = rotation.filter(|_| root.phase == RootPhase::Prepared) {
+        return format!(
+            "Rotation {0} would activate it. Cancel that rotation with `carrack ca rollback {0}`, or let it finish; in \
+             both cases the leader then rotates to a safe root",
+            rotation.id
+        );
+    }
+
+    let server =
+        state.revocation().compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
+    if let Some(server) = server {
+        return replacement_step(state, Some(server.node), Some(respond(state, server)));
+    }
+    if let Some(datacenter) = state.revocation().revoked_datacenter_under(state.cluster(), &id) {
+        return replacement_step(state, None, Some(respond_to_datacenter(state, datacenter)));
+    }
+
+    let can_start = rotation.is_none() && !state.cluster().is_halted() && state.cluster().primary().is_none();
+    if !can_start || state.is_root_compromised(root) {
+        return replacement_step(state, None, None);
+    }
+
+    if replaces_cross_signer(state, root) {
+        return "The leader rotates the root".into();
+    }
+    if !is_generated(&root.material) && state.roots().revoked_root_behind(state.cluster(), &id).is_some() {
+        return "carrack never replaces a root that an operator has supplied for this reason. Rotate to a root with a \
+                new key, for example with `carrack ca csr` and `carrack ca import`"
+            .into();
+    }
+    "Rotate the root with `carrack ca rotate --watch`".into()
+}
+
+/// Returns whether a rotation is running that will activate its root without an operator's action.
+pub(crate) fn is_replacement_unattended(context: &ServerContext, state: &State) -> bool {
+    let Some(rotation) = state.roots().rotation() else { return false };
+    if state.cluster().is_halted() || state.is_paused_for_linkerd(rotation, context.now()) {
+        return false;
+    }
+
+    let needs_operator = |wait: &Wait| match &wait.detail {
+        Detail::Datacenter { last_report, .. } => {
+            last_report.is_none_or(|reported_at| context.now().since(reported_at) >= UNREACHABLE_AFTER)
+        }
+        _ => matches!(wait.kind, WaitKind::Pause | WaitKind::Mesh) || wait.state == WaitState::NeedsDecision,
+    };
+    let waits = blocking_waits(state, context.now(), &context.wait_presence());
+
+    !rotation.is_paused && !waits.iter().any(needs_operator) && stalled_rotation(context, state).is_none()
 }
 
 /// Returns the operator's next step towards replacing the active root. `step` is the leader's next step in the response
@@ -182,7 +230,8 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
             if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
                 let id = oldest.material.id;
                 return format!(
-                    "The trust bundle is full: make room for a new root with `carrack ca revoke --root {id} --force`"
+                    "The trust bundle is full, and the rotation starts once a retired root has no certificates in use. \
+                     If you cannot wait, make room with `carrack ca revoke --root {id} --force`"
                 );
             }
         }

@@ -9,6 +9,7 @@ use carrack_authority::{
     federation::{Datacenter, Table},
     issuance::issuer::{Issuer, IssuerPhase},
     levels::readers::{Reader, WithheldRecords},
+    roots::party::{LocatedParty, PartyId},
     spiffe::Name,
     time::Timestamp,
 };
@@ -45,7 +46,7 @@ pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) 
             .max()
             .filter(|time| *time != Timestamp::EPOCH)
     } else {
-        state.cluster().primary().is_none().then(|| last_report_at(state, other))
+        last_report_at(state, other).filter(|_| state.cluster().primary().is_none())
     };
 
     let report = context.status.reports.latest(other, context.now());
@@ -156,12 +157,17 @@ const fn error_kind(error: Option<&StreamError>) -> StreamErrorKind {
     }
 }
 
+/// Returns the subject of a problem with another datacenter.
+pub(super) fn about_datacenter(context: &ServerContext, name: &Name) -> LocatedParty {
+    PartyId::Datacenter(name.clone()).in_datacenter(&context.identity.datacenter)
+}
+
 /// Returns the federation problems that `status` reports.
 pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let Some(entry) = secondary(context, state) else {
         return Code::RootsRefused
             .each(lost_activation::refusing_datacenter_problems(state))
-            .chain(Code::SecondaryUnreachable.each(secondary_contact_problems(state, context.now())))
+            .chain(secondary_contact_problems(context, state))
             .collect();
     };
     // The other problems are consequences of the removal, and their advice would be wrong.
@@ -200,6 +206,12 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
         let message = format!("cannot report this datacenter's current addresses to the primary: {reason}");
         problems.push(Code::PrimaryUnreachable.with(message));
     }
+
+    let primary = state.cluster().primary().map(|name| about_datacenter(context, name));
+    for problem in problems.iter_mut().filter(|problem| problem.code == Code::PrimaryUnreachable) {
+        problem.subjects.extend(primary.clone());
+    }
+
     problems.extend(
         Code::TokenShadowed
             .each(hidden_tokens_problem(&entry.hidden_tokens, state.access().shadowed_tokens(state.cluster()).count())),
@@ -232,35 +244,55 @@ const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved o
 
 /// Returns, in the primary, one problem for each secondary that has stopped sending its status, which is due every 20
 /// s.
-fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
+fn secondary_contact_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let Some(own_address) = state.cluster().members().next().map(|member| &member.addresses.grpc) else {
         return Vec::new();
     };
-    let others = state.federation().datacenters();
-    others
-        .filter_map(|other| secondary_contact_problem(now, last_report_at(state, other), &other.name, own_address))
-        .collect()
+
+    let overdue = state
+        .federation()
+        .datacenters()
+        .filter(|other| time_without_report(state, other, context.now()) >= NO_CONTACT_MAX);
+    let problems = overdue.map(|other| {
+        let message = secondary_contact_problem(last_contact(context, state, other), &other.name, own_address);
+        Code::SecondaryUnreachable.with(message).about([about_datacenter(context, &other.name)])
+    });
+    problems.collect()
 }
 
-/// Returns when a secondary last reported its status to the primary, or when it joined if it never has.
-fn last_report_at(state: &State, other: &Datacenter) -> Timestamp {
-    state.roots().progress_of(&other.name).map_or(other.joined_at, |report| report.received_at)
+/// Returns when a secondary last reported its status to the primary, or when it joined if it never has. Returns `None`
+/// if this datacenter has taken over since then, because the earlier reports went to the lost servers.
+fn last_report_at(state: &State, other: &Datacenter) -> Option<Timestamp> {
+    if let Some(report) = state.roots().progress_of(&other.name) {
+        return Some(report.received_at);
+    }
+
+    let has_taken_over = state.recovery().takeover().is_some_and(|takeover| takeover.at > other.joined_at);
+    (!has_taken_over).then_some(other.joined_at)
+}
+
+fn time_without_report(state: &State, other: &Datacenter, now: Timestamp) -> Duration {
+    let taken_over_at = state.recovery().takeover().map(|takeover| takeover.at);
+    now.since(last_report_at(state, other).or(taken_over_at).unwrap_or_default())
 }
 
 /// Returns, in the primary, each secondary and the time since its last status report.
 pub fn time_since_last_reports(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
     let others = state.federation().datacenters().filter(move |_| state.cluster().primary().is_none());
-    others.map(move |other| (&other.name, now.since(last_report_at(state, other))))
+    others.map(move |other| (&other.name, time_without_report(state, other, now)))
 }
 
-fn secondary_contact_problem(now: Timestamp, contact_at: Timestamp, name: &Name, own_address: &str) -> Option<String> {
-    (now.since(contact_at) >= NO_CONTACT_MAX).then(|| {
-        format!(
-            "the last contact with datacenter `{name}` was at {contact_at}. Its servers may be down, partitioned, or \
-             unable to find this datacenter; run `carrack status` there for the cause. If all servers in this \
-             datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {own_address}`"
-        )
-    })
+fn secondary_contact_problem(contact_at: Option<Timestamp>, name: &Name, own_address: &str) -> String {
+    let contact = match contact_at {
+        Some(time) => format!("the last contact with datacenter `{name}` was at {time}"),
+        None => format!("datacenter `{name}` has not connected since this datacenter took over"),
+    };
+
+    format!(
+        "{contact}. Its servers may be down, partitioned, or unable to find this datacenter; run `carrack status` there \
+         for the cause. If it is permanently lost, run `carrack federation remove {name}`. If all servers in this \
+         datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {own_address}`"
+    )
 }
 
 /// Combines the errors of all replication streams into one problem, because most failures affect every stream.
@@ -327,12 +359,11 @@ mod tests {
     fn primary_reports_an_unreachable_secondary_with_reconnection_advice() {
         let contact_at = Timestamp::from_seconds(1_767_225_600);
         let name = Name::parse("datacenter", "dc2").unwrap();
-        let after = |seconds| {
-            secondary_contact_problem(contact_at.plus(Duration::from_secs(seconds)), contact_at, &name, "10.0.0.1:8503")
-        };
 
-        assert_eq!(after(89), None);
-        let message = after(90).unwrap();
+        let unknown = secondary_contact_problem(None, &name, "10.0.0.1:8503");
+        assert!(unknown.starts_with("datacenter `dc2` has not connected since this datacenter took over"), "{unknown}");
+
+        let message = secondary_contact_problem(Some(contact_at), &name, "10.0.0.1:8503");
         assert!(message.contains("contact with datacenter `dc2` was at 2026-01-01T00:00:00Z"), "{message}");
         assert!(message.ends_with("restart the servers of `dc2` with `--server-address 10.0.0.1:8503`"), "{message}");
     }

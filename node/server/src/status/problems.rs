@@ -7,7 +7,8 @@ use carrack_authority::{
     access::acl::AccessorId,
     cluster::member::Member,
     issuance::leaf::NamesInUse,
-    plan::acknowledge::awaits_every_agent,
+    plan::{acknowledge::awaits_every_agent, rotate::blocking_waits},
+    roots::party::{LocatedParty, PartyId},
     spiffe::Name,
     time::{Timestamp, format_short_duration},
 };
@@ -67,6 +68,11 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
         return problems;
     }
 
+    // Readiness needs no token, so only the status names the subscribers.
+    for problem in problems.iter_mut().filter(|problem| problem.code == Code::NoIssuer) {
+        *problem = waits::with_awaited_subscribers(context, state, context.identity.node, problem.clone());
+    }
+
     let compromised = alerts::compromised_roots(context, state).into_iter().map(|root| root.problem);
     problems.extend(Code::RootCompromised.each(compromised));
     let delays =
@@ -82,10 +88,10 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(waits::problems(context, state));
     problems.extend(crate::acme::monitoring::problems(state, context.now()));
     problems.extend(meshes::problems(context, state));
-    problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
+    problems.extend(stalled_rotation(context, state));
 
     let mut server_problems = ServerProblems::new(context, state);
-    problems.extend(takeover::problems(state));
+    problems.extend(takeover::problems(context, state));
     problems.extend(Code::SwitchoverUnfinished.each(switchover::problems::in_federation(context, state)));
     problems.extend(server_problems.list(Section::Recovery));
     problems.extend(super::lost_changes::problems(context, state));
@@ -131,12 +137,10 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     if awaits_every_agent(state) {
         problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state, context.now())));
     } else {
-        let lagging =
-            state.cluster().members().filter_map(|member| lagging_agents_problem(state, member, context.now()));
-        problems.extend(Code::AgentsLagging.each(lagging));
+        problems.extend(state.cluster().members().filter_map(|member| lagging_agents_problem(context, state, member)));
     }
     problems.extend(Code::AgentCloned.each(cloned_agent_problems(&context.agent_feed, state)));
-    problems.extend(Code::AgentOverdue.each(overdue_agents(context)));
+    problems.extend(overdue_agent_problems(context, state));
     problems.extend(integration_problems::list(context, state));
 
     // In the primary, `stalled_rotation` has already reported the rotation task's error.
@@ -144,9 +148,32 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
         .into_iter()
         .filter(|(task, _)| *task != ROTATE || state.cluster().primary().is_some());
     problems.extend(Code::TaskFailing.each(errors.map(|(task, text)| format!("{task}: {text}"))));
+    problems.extend(Code::TaskFailing.each(join_secret_problems_of_secondaries(context, state)));
 
     problems.iter_mut().for_each(|problem| append_pod_names(state, &mut problem.message));
     problems
+}
+
+/// Returns the problem of a stalled rotation. If it waits only for agents and programs, they explain it.
+fn stalled_rotation(context: &ServerContext, state: &State) -> Option<Problem> {
+    let problem = Code::RotationStalled.with(alerts::stalled_rotation(context, state)?);
+    let waits = blocking_waits(state, context.now(), &context.wait_presence());
+
+    let is_for_hosts =
+        |owners: &[LocatedParty]| !owners.is_empty() && owners.iter().all(|owner| owner.id.is_workload_host());
+    if !waits.iter().all(|wait| is_for_hosts(&wait.parties.owners)) {
+        return Some(problem);
+    }
+    Some(problem.about(waits.into_iter().flat_map(|wait| wait.parties.owners)))
+}
+
+/// A revocation in the primary disables a secondary's join secret, so the primary must show that.
+fn join_secret_problems_of_secondaries(context: &ServerContext, state: &State) -> Vec<String> {
+    let problems = state.federation().datacenters().filter_map(|other| {
+        let problem = context.status.reports.current(other, context.now())?.join_secret_problem?;
+        Some(format!("in datacenter {}, {problem}", other.name))
+    });
+    problems.collect()
 }
 
 fn unlisted_members(members: &[Name]) -> Option<String> {
@@ -224,25 +251,38 @@ fn cloned_agent_problems(agent_feed: &AgentFeedContext, state: &State) -> Vec<St
     cloned.filter_map(describe).collect()
 }
 
-/// Returns problems for the agents that have stopped renewing their own certificates. Only the first few are named.
-fn overdue_agents(context: &ServerContext) -> Vec<String> {
-    let overdue = context.agent_feed.overdue_agents.past_grace(context.now());
-    let describe = |agent: &OverdueAgent| {
-        let OverdueAgent { node, until } = agent;
+/// Returns the agents that have stopped renewing their own certificates, except those of destroyed hosts.
+pub(super) fn overdue_agents(context: &ServerContext, state: &State) -> Vec<OverdueAgent> {
+    let mut overdue = context.agent_feed.overdue_agents.past_grace(context.now());
+
+    overdue.retain(|agent| {
+        state.cluster().agent(&agent.node).is_some()
+            && !state.roots().parties().is_gone(&PartyId::Agent(agent.node.clone()))
+    });
+    overdue
+}
+
+/// Names only the first few agents.
+fn overdue_agent_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
+    let datacenter = &context.identity.datacenter;
+    let overdue = overdue_agents(context, state);
+
+    let describe = |OverdueAgent { node, until }: &OverdueAgent| {
         let condition = match until {
             Some(until) => format!("has not renewed its own certificate, which expires at {until}"),
             None => "no longer has a valid certificate".into(),
         };
-        format!(
+        let message = format!(
             "the agent `{node}` {condition}, so the certificates of its host's workloads are not being renewed either. \
-             Check that the agent is running, and read its log; if the host no longer exists, run `carrack agent \
-             remove {node}`"
-        )
+             Start the agent, and read its log. If its host is destroyed, run `carrack ca dismiss --party agent/{node} \
+             --gone --dc {datacenter}`"
+        );
+        Code::AgentOverdue.with(message).about([PartyId::Agent(node.clone()).in_datacenter(datacenter)])
     };
 
     let more = overdue.len().saturating_sub(OVERDUE_AGENTS_LISTED_MAX);
     let more = (more > 0).then(|| format!("{more} more agents have not renewed their own certificates"));
-    overdue.iter().take(OVERDUE_AGENTS_LISTED_MAX).map(describe).chain(more).collect()
+    overdue.iter().take(OVERDUE_AGENTS_LISTED_MAX).map(describe).chain(Code::AgentOverdue.each(more)).collect()
 }
 
 /// Returns, on a server that is not the leader, one problem for each server whose removal is pending. The leader
@@ -338,7 +378,7 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
 }
 
 /// Returns a problem if any of a server's agents still use an outdated trust bundle.
-fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Option<String> {
+fn lagging_agents_problem(context: &ServerContext, state: &State, member: &Member) -> Option<Problem> {
     let report = state.roots().acknowledgement(member.node)?;
     let lagging = state.lagging_agents(member.node);
     if lagging.count == 0 {
@@ -349,12 +389,17 @@ fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Opt
     let more = lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
 
-    Some(format!(
-        "some agents connected to server {} have not applied trust bundle revision {} (reported {} ago): \
-         {}{more}; check their logs, and run `carrack agent cache` on their hosts",
+    let datacenter = &context.identity.datacenter;
+    let message = format!(
+        "some agents of server {} have not applied trust bundle revision {} (reported {} ago): {}{more}. Start a host \
+         that is down, or check its log and run `carrack agent cache` there. If a host is destroyed, run `carrack ca \
+         dismiss --party agent/NAME --gone --dc {datacenter}`",
         member.name,
         state.revisions().bundle_revision(),
-        format_short_duration(now.since(report.reported_at)),
+        format_short_duration(context.now().since(report.reported_at)),
         named.join(", "),
-    ))
+    );
+
+    let agents = lagging.named.into_iter().map(|name| PartyId::Agent(name).in_datacenter(datacenter));
+    Some(Code::AgentsLagging.with(message).about(agents))
 }

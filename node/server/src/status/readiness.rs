@@ -1,6 +1,8 @@
 //! Decides whether this server can issue certificates.
 
-use carrack_authority::{State, recovery::switchover::SwitchoverPhase, spiffe::Name};
+use std::time::Duration;
+
+use carrack_authority::{State, recovery::switchover::SwitchoverPhase, spiffe::Name, time::format_short_duration};
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 
 use super::replica::ReplicaSummary;
@@ -10,6 +12,9 @@ use crate::{
     issuance::service::{halt_unknown_reason, missing_issuer_reason},
     service::switchover,
 };
+
+/// A write to the Raft log that takes this long counts as hung. Clients have timed out by then.
+const WRITE_STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// The conditions that stop every server of a datacenter from issuing. The operator needs the API to end them.
 const SHARED_CONDITIONS: [Code; 6] = [
@@ -82,6 +87,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
         &context.replica.status(),
     )));
     reasons.extend(Code::DiskFull.each(context.replica.disk_shortage_error()));
+    reasons.extend(Code::DiskStalled.each(stalled_disk_problem(context)));
 
     if state.roots().mesh().active().is_none() {
         reasons.push(Code::NotInitialized.with("the CA has no active root yet"));
@@ -92,6 +98,17 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
     }
 
     reasons
+}
+
+/// Returns a problem if a write to this server's Raft log hangs. A leader keeps sending heartbeats meanwhile, so the
+/// other servers do not replace it.
+pub(super) fn stalled_disk_problem(context: &ServerContext) -> Option<String> {
+    let duration = context.replica.pending_write_duration();
+    if duration < WRITE_STALLED_AFTER {
+        return None;
+    }
+
+    Some(format!("a write to the data directory has not finished after {}", format_short_duration(duration)))
 }
 
 /// Describes a primary that the datacenter `promoted` has superseded.

@@ -5,6 +5,7 @@
 //! error.
 
 pub mod exchange;
+mod parties;
 pub mod post_quantum;
 pub mod refused_claims;
 pub(super) mod server_problems;
@@ -22,7 +23,7 @@ use carrack_authority::{
     cluster::member::{MEMBERS_MAX, Member},
     federation::{DATACENTERS_MAX, Datacenter, Table},
     id::{Digest, NodeId},
-    levels::KEY_EXPOSURE_REPORTS,
+    levels::{KEY_EXPOSURE_REPORTS, PARTY_DETAILS},
     roots::root::ROOTS_MAX,
     spiffe::Name,
     time::Timestamp,
@@ -39,10 +40,10 @@ use self::{
     settings::{Scope, SettingValues},
     workers::WorkerProblems,
 };
-use super::{alerts, lost_changes, meshes, supplied_certificates, takeover, waits};
+use super::{alerts, causes, lost_changes, meshes, readiness, supplied_certificates, takeover, waits};
 use crate::{
-    catalog, cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason,
-    leader::rotate::ROTATE, service::switchover,
+    catalog, cluster::transport::recorded_keys, context::ServerContext, enroll::join_secret,
+    issuance::service::missing_issuer_reason, leader::rotate::ROTATE, service::switchover,
 };
 
 /// A datacenter's report is current for this long, which covers a leader election and several lost exchanges.
@@ -189,6 +190,8 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         plaintext_keys_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.plaintext_problem()),
         exposed_wrapping_key_problem: own_key_exposure(context)
             .filter(|_| context.replica.state().state.cluster().supports(KEY_EXPOSURE_REPORTS)),
+        stalled_disk_problem: readiness::stalled_disk_problem(context)
+            .filter(|_| context.replica.state().state.cluster().supports(PARTY_DETAILS)),
     }
 }
 
@@ -272,6 +275,17 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         waits::add_to_report(context, state, &mut report);
         lost_changes::add_to_report(context, state, &mut report);
     }
+
+    if !state.cluster().supports(PARTY_DETAILS) {
+        return report;
+    }
+
+    parties::add_to_report(context, state, &mut report);
+    if state.cluster().primary().is_none() {
+        report.switchover_target = causes::target_in_progress(state, context.now()).map(Name::to_string);
+    } else {
+        report.join_secret_problem = context.status.task_errors.error_for(join_secret::TASK_NAME);
+    }
     report
 }
 
@@ -309,10 +323,13 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
         &mut report.unfinished_switchover,
         &mut report.lost_changes,
         &mut report.lost_withdrawals,
+        &mut report.join_secret_problem,
     ] {
         *problem = problem.as_deref().map(shorten);
     }
     report.inheritance.clear();
+    report.switchover_target.take_if(|name| Name::parse("datacenter", name).is_err());
+    parties::bound(&mut report);
     for problems in [&mut report.cut_off_meshes, &mut report.meshes_with_revoked_root] {
         *problems = problems.iter().take(meshes::PROBLEMS_MAX).map(|problem| shorten(problem)).collect();
     }

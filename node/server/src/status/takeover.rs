@@ -14,10 +14,11 @@ use carrack_authority::{
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_federation::takeover::rivals::Rival;
 
+use super::federation::about_datacenter;
 use crate::context::ServerContext;
 
 /// Returns the problems that remain after a recovery or a promotion.
-pub(super) fn problems(state: &State) -> Vec<Problem> {
+pub(super) fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let takeover = state.recovery().takeover();
     let lost_servers =
         takeover.filter(|takeover| !takeover.is_dismissed).and_then(|takeover| lost_servers_problem(state, takeover));
@@ -45,11 +46,12 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
                  `{name}` runs and still does not connect, reattach it (docs/runbooks/reattach.md)"
             )
         };
-        format!(
+        let message = format!(
             "datacenter `{name}` has not connected since this datacenter took over, so revocations and token deletions \
              that only `{name}` has are not in effect here. {advice}; if `{name}` is lost too, run `carrack federation \
              remove {name}`"
-        )
+        );
+        Code::HandbackPending.with(message).about([about_datacenter(context, name)])
     });
 
     let keyless = state.roots().mesh().active().filter(|root| root.material.is_key_lost());
@@ -66,7 +68,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
             )
         });
 
-    let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
+    let problems = Code::LostServersTrusted.each(lost_servers).chain(awaited);
     let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
     problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
 }
@@ -120,8 +122,9 @@ pub(super) fn missing_agents_problem(state: &State, now: Timestamp) -> Option<St
 
     Some(format!(
         "the next root is not cross-signed, and waits for these agents, which do not have it yet: {}{more}. Start them, \
-         or remove those that are gone with `carrack agent remove`. To activate the root anyway, run `carrack ca rotate \
-         --force-activate` in the primary; their workloads then reject new certificates until they reconnect{}",
+         or run `carrack ca dismiss --party agent/NAME --gone` for each destroyed host. To activate the root anyway, \
+         run `carrack ca rotate --force-activate` in the primary; their workloads then \
+         reject new certificates until they reconnect{}",
         Vec::from_iter(missing.named.iter().map(Name::as_str)).join(", "),
         deadline_note.unwrap_or_default()
     ))

@@ -4,7 +4,7 @@ pub(crate) mod descriptions;
 
 use carrack_authority::{
     State,
-    id::KeyId,
+    id::{KeyId, NodeId},
     plan::waits::{PartyKind, Wait, WaitKind, WaitState, Waits},
     time::Timestamp,
 };
@@ -16,7 +16,10 @@ use carrack_client::{
 use carrack_proto::server::DatacenterReport;
 
 use self::descriptions::{command, describe};
-use super::pod_names::append_pod_names;
+use super::{
+    lagging_parties::{self, Effect},
+    pod_names::append_pod_names,
+};
 use crate::context::ServerContext;
 
 /// Maximum number of problems of one code that a secondary reports.
@@ -65,15 +68,25 @@ fn remote_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
         let locate =
             |message: &String| format!("in datacenter {0}, {message} (run the commands in {0})", secondary.name);
 
-        problems.extend(Code::PartyAcceptsRevoked.each(report.parties_accepting_revoked.iter().map(locate)));
-        problems.extend(Code::PartyRejectsValid.each(report.parties_rejecting_valid.iter().map(locate)));
+        let lagging = lagging_parties::from_report(&secondary.name, &report);
+        let kinds = [
+            (Code::PartyAcceptsRevoked, Effect::AcceptsRevoked, &report.parties_accepting_revoked),
+            (Code::PartyRejectsValid, Effect::FailsHandshakes, &report.parties_rejecting_valid),
+        ];
+
+        for (code, effect, messages) in kinds {
+            let affected = lagging.parties.iter().filter(|party| party.effects.contains(&effect));
+            let subjects: Vec<_> = affected.map(|party| party.party.clone()).collect();
+
+            problems.extend(messages.iter().map(|message| code.with(locate(message)).about(subjects.clone())));
+        }
     }
     problems
 }
 
 /// Adds this secondary's harmed parties to its report for the primary.
 pub(super) fn add_to_report(context: &ServerContext, state: &State, report: &mut DatacenterReport) {
-    for Problem { code, mut message } in local_problems(context, state) {
+    for Problem { code, mut message, .. } in local_problems(context, state) {
         append_pod_names(state, &mut message);
 
         match code {
@@ -90,7 +103,24 @@ fn local_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let waits = Waits::new(state, now, &context.wait_presence()).of_outdated_parties();
 
     let harmful = waits.iter().filter(|wait| wait.state == WaitState::Harmful);
-    harmful.filter_map(|wait| Some(problem_code(wait)?.with(describe(wait, now)))).collect()
+    let problem =
+        |wait: &Wait| Some(problem_code(wait)?.with(describe(wait, now)).about(wait.parties.owners.iter().cloned()));
+    harmful.filter_map(problem).collect()
+}
+
+/// Adds the CRL subscribers that keep a server's new issuer from signing to that server's problem.
+pub(super) fn with_awaited_subscribers(
+    context: &ServerContext,
+    state: &State,
+    node: NodeId,
+    problem: Problem,
+) -> Problem {
+    let now = context.now();
+    let waits = Waits::new(state, now, &context.wait_presence()).of_new_issuers_on(node);
+    let Some(wait) = waits.iter().find(|wait| wait.parties.count > 0) else { return problem };
+
+    let message = format!("{}: {}", problem.message, describe(wait, now));
+    problem.code.with(message).about(wait.parties.owners.iter().cloned())
 }
 
 fn problem_code(wait: &Wait) -> Option<Code> {

@@ -30,7 +30,7 @@ impl ConfirmMeshArguments {
         let body = MeshConfirmationRequest { mesh: Some(self.mesh.clone()), anchors };
         let confirmed = client.send(endpoints::CONFIRM_MESH.with_body(&body)).await?;
 
-        required_actions(client).await.iter().for_each(|line| output.note(line));
+        required_actions(client).await.iter().filter(|line| !line.is_empty()).for_each(|line| output.note(line));
         if output.format() == Format::Json {
             return output.json(&confirmed);
         }

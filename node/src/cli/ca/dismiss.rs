@@ -1,13 +1,16 @@
 //! `carrack ca dismiss`: stops `carrack status` from reporting a warning or a party.
 
+use carrack_authority::text::error_text::counted;
 use carrack_client::{
+    Response,
     backup::LostChanges,
-    ca::{DismissalRequest, PartyDismissalRequest},
+    ca::{DismissalRequest, PartyDismissalRequest, PartyDismissalResponse},
     endpoints,
 };
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
+use super::rotation::required_actions;
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -33,9 +36,13 @@ pub struct DismissArguments {
     /// this covers the secondaries too
     #[arg(long)]
     lost_changes: bool,
-    /// A party of this datacenter, such as agent/web-1. Nothing waits for it until it reconnects. Can be repeated
+    /// A party, such as agent/web-1. Nothing waits for it until it reconnects. Can be repeated
     #[arg(long, value_name = "ID")]
     party: Vec<String>,
+    /// Declare that the hosts of these parties are destroyed. Their certificates no longer keep a root or an issuer in
+    /// use, so its removal cuts off any program that still runs there. Refuses a connected party
+    #[arg(long, conflicts_with_all = ["root", "datacenter", "provider_credentials", "lost_changes", "disconnected_for"])]
+    gone: bool,
     /// Dismiss every agent and program that has been disconnected for at least this long, such as 1h
     #[arg(long, value_name = "DURATION")]
     disconnected_for: Option<String>,
@@ -124,9 +131,14 @@ impl DismissArguments {
         let body = PartyDismissalRequest {
             parties: self.party.clone(),
             disconnected_for: self.disconnected_for.as_ref().into(),
+            gone: self.gone,
             plan: self.plan,
         };
-        let response = client.send(endpoints::DISMISS_PARTIES.with_body(&body)).await?;
+        let response = if self.gone {
+            dismiss_gone(&body, client, output).await?
+        } else {
+            client.send(endpoints::DISMISS_PARTIES.with_body(&body)).await?
+        };
 
         if output.format() == Format::Json {
             return output.json(&response);
@@ -144,9 +156,82 @@ impl DismissArguments {
         if unlisted > 0 {
             output.line(&format!("  and {unlisted} more"))?;
         }
-        output.line(
-            "A dismissed party is neither awaited nor reported until it reconnects. Nothing is revoked, and its \
-             programs keep the roots and CRLs that they have.",
-        )
+
+        let Some(certificates) = response.gone_certificates else {
+            return output.line(
+                "A dismissed party is neither awaited nor reported until it reconnects. Nothing is revoked, and its \
+                 programs keep the roots and CRLs that they have. Its certificates still count as in use; if its host \
+                 is destroyed, add --gone.",
+            );
+        };
+        output.line(&format!(
+            "Nothing waits for a gone party or for its certificates ({} in use), unless it reconnects. Nothing is \
+             revoked.",
+            counted(certificates, "certificate")
+        ))?;
+
+        if !self.plan {
+            required_actions(client).await.iter().try_for_each(|line| output.line(line))?;
+        }
+        Ok(())
     }
+}
+
+/// Dismisses destroyed hosts in the datacenter that has them.
+async fn dismiss_gone(
+    body: &PartyDismissalRequest,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<Response<PartyDismissalResponse>, CliError> {
+    // An older server ignores `Gone`, and would perform an ordinary dismissal. Its plan reveals that.
+    let plan = PartyDismissalRequest { plan: true, ..body.clone() };
+    let send_plan = async |datacenter: Option<&str>| {
+        client.send(endpoints::DISMISS_PARTIES.with_body(&plan).optional("dc", datacenter)).await
+    };
+
+    let (datacenter, planned) = match send_plan(None).await {
+        Err(unknown @ CliError::Refused { status: 404, .. }) if !client.has_datacenter() => {
+            let mut found = Vec::new();
+            for name in searchable_datacenters(client).await? {
+                match send_plan(Some(&name)).await {
+                    Err(CliError::Refused { status: 404, .. }) => {}
+                    result => found.push((name, result)),
+                }
+            }
+
+            // A datacenter that does not respond may have a party with the same name.
+            if found.len() > 1 {
+                let names = Vec::from_iter(found.iter().map(|(name, _)| visible(name)));
+                let what = format!("the party may belong to any of the datacenters {}", names.join(", "));
+                return Err(CliError::usage(what, "select its datacenter with --dc"));
+            }
+
+            let (name, result) = found.pop().ok_or(unknown)?;
+            output.note(&format!("using datacenter {name}, because this one has no such party"));
+            (Some(name), result?)
+        }
+        result => (None, result?),
+    };
+
+    if planned.gone_certificates.is_none() {
+        return Err(CliError::usage(
+            "the server's release does not support --gone",
+            "upgrade the servers, or omit --gone",
+        ));
+    }
+    if body.plan {
+        return Ok(planned);
+    }
+    client.send(endpoints::DISMISS_PARTIES.with_body(body).optional("dc", datacenter)).await
+}
+
+/// Returns the other datacenters that may receive a request that the operator has not addressed to them. A secondary
+/// would send another secondary the token's secret, so it asks only the primary.
+async fn searchable_datacenters(client: &Client) -> Result<Vec<String>, CliError> {
+    let federation = client.send(endpoints::READ_FEDERATION.request()).await?.value;
+
+    if federation.datacenter != federation.primary {
+        return Ok(vec![federation.primary]);
+    }
+    Ok(federation.datacenters.into_iter().map(|datacenter| datacenter.name).collect())
 }

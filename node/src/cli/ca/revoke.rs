@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::text::{error_text::counted, redacted::Redacted};
 use carrack_client::{
-    ca::{DatacenterRevocationRequest, RetiredRootRequest, ServerCaRotationRequest, ServerRevocationRequest},
+    ca::{DatacenterRevocationRequest, RetiredRootRequest, ServerCaRotationRequest, ServerRevocationRequest, WaitKind},
     endpoints,
 };
 use serde_json::json;
@@ -59,7 +59,8 @@ pub(super) async fn revoke_root(
 
     match fetch_from_primary(client).await {
         Ok(status) if status.trust_problems.is_some() => {
-            action_lines(&status).iter().for_each(|line| output.note(line))
+            let lines = action_lines(&status, false);
+            lines.iter().filter(|line| !line.is_empty()).for_each(|line| output.note(line));
         }
         _ => output.note(
             "the primary did not report whether a root in the trust bundle cross-signed the revoked root. Verifiers \
@@ -196,17 +197,16 @@ pub(super) async fn revoke_server(
 
     match &ca_rotation {
         Some(Ok(_)) => output.line(
-            "The server CA of this datacenter has a new root whose key the compromised server never had. The old \
-             key can still be used to impersonate servers to clients that trust the retired root. Replace copies of \
-             server-ca.pem on clients, and delete unused join tokens (`carrack token list`).",
+            "The server CA has a new root. The stolen key can still impersonate servers to clients that trust the old \
+             one, so replace their copies of server-ca.pem, and delete unused join tokens (`carrack token list`).",
         )?,
         Some(Err(error)) => output.line(&format!(
             "Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"
         ))?,
         None if !is_local_datacenter => output.line(&format!(
             "The compromised server also had the key of its datacenter's server CA. From feature level 4, the leader \
-             there removes the server and rotates that CA. Below that, run `carrack ca revoke --server {node}` in \
-             datacenter {}.",
+             there removes the server, rotates that CA and disables its join secret. Below that, run `carrack ca \
+             revoke --server {node}` in datacenter {}.",
             visible(datacenter)
         ))?,
         None => {}
@@ -221,9 +221,8 @@ pub(super) async fn revoke_server(
             };
 
             output.line(&format!(
-                "Rotation {id} moves to a new root {exposure}. The new root is not cross-signed, so TLS peers without \
-                 an agent must fetch the trust bundle. The retired root is removed from the bundle as soon as no \
-                 certificate under it is in use. Monitor progress with `carrack ca status --watch`."
+                "Rotation {id} moves to a new root {exposure}. It is not cross-signed, so TLS peers without an agent \
+                 must fetch the trust bundle."
             ))?;
             print_rotation_blockers(id, client, output).await
         }
@@ -272,7 +271,10 @@ async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'
             Some(_) => sleep(POLL_INTERVAL).await,
         }
     };
-    if rotation.waits.is_empty() {
+
+    // An emergency stops waiting for agents and CRL subscribers by itself, and the causes name them.
+    let waits = rotation.typed_waits();
+    if waits.iter().all(|wait| matches!(wait.kind, WaitKind::Agents | WaitKind::Crls)) {
         return Ok(());
     }
 
@@ -282,7 +284,9 @@ async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'
     )?;
     rotation.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
 
-    output.line("`carrack ca rotate --force-activate` activates the new root immediately, with these consequences:")?;
+    output.line(
+        "If you cannot wait, `carrack ca rotate --force-activate` activates the new root, with these consequences:",
+    )?;
     if rotation.cut_off_if_forced.is_empty() {
         return output.line("  no agent or datacenter would lose its connections");
     }

@@ -303,7 +303,7 @@ pub(super) async fn note_mesh_warnings(client: &Client, output: &mut Output<'_>)
 pub(crate) async fn required_actions(client: &Client) -> Vec<String> {
     // The revocation has succeeded, so a failure to read the status must not fail the command.
     match fetch(client).await {
-        Ok(status) => action_lines(&status),
+        Ok(status) => action_lines(&status, false),
         Err(error) => {
             vec![format!("Run `carrack ca status` for the remaining steps. Failed to read the CA status: {error}")]
         }

@@ -10,7 +10,7 @@ use carrack_client::{
     Response,
     ca::{
         CaRoot, CaStatus, CompromisedEntry, OpenWait, OpenWaitState, PendingActivationEntry, RotationEntry,
-        ServerRootEntry, UnattendedEntry, describe_phase,
+        ServerRootEntry, UnattendedEntry, WaitKind, describe_phase,
     },
     endpoints,
 };
@@ -18,10 +18,14 @@ use carrack_client::{
 use super::rotation_watch::{ProbeArguments, RotationWatch};
 use crate::cli::{
     access::namespace::scope::ServiceNameFormat,
+    causes,
     client::Client,
     error::CliError,
     output::{Format, Output, shell_quote, visible},
 };
+
+/// Maximum number of certificates without an agent that the short form lists.
+const UNATTENDED_IN_SHORT_FORM: usize = 2;
 
 fn compromised_server_lines(server: &CompromisedEntry) -> Vec<String> {
     let datacenter = visible(&server.datacenter);
@@ -70,8 +74,13 @@ fn replacement_advice(leaf: &UnattendedEntry, names: ServiceNameFormat) -> Strin
     }
 }
 
-/// Returns one line for each way in which a revoked or compromised key is still trusted, with the remaining steps.
-pub(crate) fn action_lines(status: &CaStatus) -> Vec<String> {
+/// Describes each cause for which a revoked or compromised key is still trusted, with its next step.
+pub(crate) fn action_lines(status: &CaStatus, is_wide: bool) -> Vec<String> {
+    if !status.causes.is_empty() {
+        return causes::lines(&status.causes, is_wide);
+    }
+
+    // An older server does not group its problems.
     let advice = status.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
     advice
         .chain(status.trust_problems.iter().flatten())
@@ -80,14 +89,45 @@ pub(crate) fn action_lines(status: &CaStatus) -> Vec<String> {
 }
 
 /// Formats the open waits that no other line shows, each with the command that ends it.
-pub(crate) fn wait_lines(status: &CaStatus) -> Vec<String> {
+pub(crate) fn wait_lines(status: &CaStatus, is_wide: bool) -> Vec<String> {
     let is_action = |wait: &OpenWait| status.trust_problems.iter().flatten().any(|problem| *problem == wait.message);
-    status.other_waits().filter(|wait| !is_action(wait)).map(wait_line).collect()
+    let is_cause = |wait: &OpenWait| {
+        let mut problems = status.causes.iter().flat_map(|cause| &cause.problems);
+        problems.any(|problem| wait.message.starts_with(&problem.message))
+            || (!is_wide && !wait.parties.is_empty() && wait.parties.iter().all(|party| has_cause(status, party)))
+    };
+
+    status.other_waits().filter(|wait| !is_action(wait) && !is_cause(wait)).map(wait_line).collect()
+}
+
+/// Returns whether a cause already describes a party, or the agent of a CRL subscriber. A holder is `agent NAME`.
+fn has_cause(status: &CaStatus, party: &str) -> bool {
+    let party = party.replacen("agent ", "agent/", 1);
+    let is_same =
+        |id: &String| party.strip_prefix(id).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', ' ']));
+
+    status.causes.iter().flat_map(|cause| &cause.parties).any(is_same)
+}
+
+/// Returns a root without the holders that a cause already describes.
+pub(super) fn without_reported_holders(status: &CaStatus, root: &CaRoot) -> CaRoot {
+    let is_reported = |leaf: &UnattendedEntry| {
+        leaf.disconnected_holder.iter().chain(&leaf.removed_holder).any(|holder| has_cause(status, holder))
+    };
+
+    let mut root = root.clone();
+    root.awaited_holders.retain(|holder| !has_cause(status, holder));
+
+    let reported_count = root.unattended.extract_if(.., |leaf| is_reported(leaf)).count();
+    root.unattended_leaves = root.unattended_leaves.saturating_sub(reported_count as u64);
+    root
 }
 
 fn wait_line(wait: &OpenWait) -> String {
     let label = if wait.state == OpenWaitState::NotBlocking { "not waiting" } else { "waiting" };
-    let command = wait.command.as_ref().filter(|command| !wait.message.contains(*command));
+    // A message that has its own command must not get a second, conflicting one.
+    let command =
+        wait.command.as_ref().filter(|command| !wait.message.contains(*command) && !wait.message.contains("--gone"));
     let command = command.map(|command| format!(" (to end this: `{}`)", visible(command))).unwrap_or_default();
 
     format!("  {label}: {}{command}", visible(&wait.message))
@@ -114,8 +154,8 @@ fn add_unattended(status: &mut CaStatus, other: CaStatus) {
 pub(crate) fn awaited_line(root: &CaRoot) -> Option<String> {
     (!root.awaited_holders.is_empty()).then(|| {
         format!(
-            "  not yet renewed by {}; start a host that is down, or remove a lost one with `carrack agent remove` or \
-             `carrack members remove`",
+            "  not yet renewed by {}; start a host that is down. If it is destroyed, run `carrack ca dismiss \
+             --party agent/NAME --gone` in its datacenter, or `carrack members remove` for a server",
             visible(&root.awaited_holders.join(", "))
         )
     })
@@ -127,6 +167,19 @@ pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<S
         let identity = visible(&leaf.identity);
         let serial = visible(&leaf.serial_number);
 
+        let absent_holder = leaf.removed_holder.as_ref().or(leaf.disconnected_holder.as_ref());
+        if let Some(agent) = absent_holder.and_then(|holder| holder.strip_prefix("agent ")) {
+            let condition = if leaf.removed_holder.is_some() { "removed" } else { "disconnected" };
+            let agent = visible(agent);
+            let datacenter =
+                leaf.datacenter.as_deref().map(|name| format!(" --dc {}", visible(name))).unwrap_or_default();
+
+            return format!(
+                "  the {condition} agent {agent} holds a certificate for {identity} (serial {serial}), which expires \
+                 {}; start it. If its host is destroyed, run `carrack ca dismiss --party agent/{agent} --gone{datacenter}`",
+                visible(&leaf.not_after)
+            );
+        }
         if let Some(holder) = &leaf.removed_holder {
             return format!(
                 "  the removed {} held a certificate for {identity}, which expires {}; `carrack leaf revoke {serial}` \
@@ -239,10 +292,63 @@ pub(crate) async fn status(
     if output.format() == Format::Json {
         return output.json(&status);
     }
-    lines(&status, name_format(&status, client).await).iter().try_for_each(|line| output.line(line))
+
+    let names = name_format(&status, client).await;
+    let is_wide = causes::is_wide(output);
+
+    let mut lines = full_lines(&status, names, is_wide);
+    if !is_wide && !status.causes.is_empty() && !causes::fits_on_screen(&lines.join("\n")) {
+        lines = short_lines(&status, names);
+    }
+    lines.iter().try_for_each(|line| output.line(line))
 }
 
-fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
+/// Formats an incident for one screen: the rotation, one line for each root, and the causes.
+fn short_lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
+    let mut lines = halt_lines(status);
+
+    if let Some(rotation) = &status.rotation {
+        lines.push(format!("Rotation {}: {}", rotation.id, visible(describe_phase(&rotation.phase))));
+
+        // The causes name the agents and CRL subscribers that delay the rotation.
+        let waits =
+            rotation.typed_waits().into_iter().filter(|wait| !matches!(wait.kind, WaitKind::Agents | WaitKind::Crls));
+        lines.extend(waits.map(|wait| format!("  waiting: {}", visible(&wait.message))));
+    }
+
+    let mut unattended = Vec::new();
+    for root in &status.roots {
+        let tainted = if root.tainted.is_some() { ", tainted" } else { "" };
+        lines.push(format!(
+            "Root {}: {}{tainted}, {} in use",
+            visible(&root.id),
+            visible(&root.phase),
+            root.in_use(None)
+        ));
+        lines.extend(gone_line(root));
+
+        unattended.extend(unattended_lines(&without_reported_holders(status, root), names));
+    }
+
+    let omitted = unattended.len().saturating_sub(UNATTENDED_IN_SHORT_FORM);
+    lines.extend(unattended.into_iter().take(UNATTENDED_IN_SHORT_FORM));
+    if omitted > 0 {
+        lines.push("  and more certificates that no agent renews".into());
+    }
+
+    lines.extend(action_lines(status, false));
+    lines.push("\n`--wide` shows every wait, certificate and problem.".into());
+    lines
+}
+
+fn gone_line(root: &CaRoot) -> Option<String> {
+    if root.gone_holders.is_empty() {
+        return None;
+    }
+    Some(format!("  dismissed as gone, and cut off by its removal: {}", visible(&root.gone_holders.join(", "))))
+}
+
+fn halt_lines(status: &CaStatus) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(successor) = &status.superseded_by {
         let successor = visible(successor);
@@ -253,6 +359,11 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
         lines.push("Issuing is halted. Run `carrack ca unhalt` to resume it.".to_owned());
     }
     lines.extend(status.halt_unknown.iter().map(|reason| format!("Issuing has stopped: {}", visible(reason))));
+    lines
+}
+
+fn full_lines(status: &CaStatus, names: ServiceNameFormat, is_wide: bool) -> Vec<String> {
+    let mut lines = halt_lines(status);
 
     match (&status.rotation, &status.last_rotation) {
         (Some(rotation), _) => {
@@ -316,10 +427,11 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
     lines
         .extend(status.rotation_period.iter().map(|period| describe_schedule(period, status.schedule_held.as_deref())));
     for root in &status.roots {
-        lines.extend(root_lines(root, names));
+        let root = if is_wide { root.clone() } else { without_reported_holders(status, root) };
+        lines.extend(root_lines(&root, names));
     }
 
-    let waits = wait_lines(status);
+    let waits = wait_lines(status, is_wide);
     if !waits.is_empty() {
         lines.push("\nOther parties that are behind:".into());
         lines.extend(waits);
@@ -328,7 +440,6 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
     if let Some(anchors) = &status.linkerd_anchors {
         lines.push(format!("\nLinkerd's trust anchors: {}", visible(&anchors.join(", "))));
     }
-    lines.extend(action_lines(status).iter().map(|line| format!("\n{line}")));
     lines.extend(status.compromised_servers.iter().flat_map(compromised_server_lines));
     lines.extend(status.server_roots.iter().map(server_root_line));
 
@@ -354,6 +465,8 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
             visible(&unreported.name)
         ));
     }
+
+    lines.extend(action_lines(status, is_wide));
     lines
 }
 
@@ -445,6 +558,7 @@ fn root_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<String> {
     }
 
     lines.extend(root.waits.iter().map(|wait| format!("  not removed yet: {}", visible(wait))));
+    lines.extend(gone_line(root));
     lines.extend(awaited_line(root));
     lines.extend(unattended_lines(root, names));
     lines

@@ -282,8 +282,8 @@ pub(crate) fn remaining_leaf_lines(status: &CaStatus, names: ServiceNameFormat) 
     lines.extend(status.roots.iter().flat_map(|root| unattended_lines(root, names)));
 
     if status.is_rotation_complete() {
-        lines.extend(wait_lines(status));
-        lines.extend(action_lines(status));
+        lines.extend(wait_lines(status, false));
+        lines.extend(action_lines(status, false));
     }
     lines
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_authority::text::error_text::counted;
 use carrack_client::{
     ca::{IssuerWithdrawalRequest, IssuerWithdrawalResponse},
-    endpoints::WITHDRAW_ISSUER,
+    endpoints::{PLAN_ISSUER_WITHDRAWAL, WITHDRAW_ISSUER},
 };
 use clap::Args;
 use tokio::time::{Instant, sleep};
@@ -25,16 +25,23 @@ pub struct WithdrawArguments {
     /// ID of the issuer, as shown by `carrack status`
     #[arg(long, value_name = "ID")]
     pub issuer: String,
-    /// How long to wait for the renewals. The command then lists the remaining certificates, and fails
+    /// How long to wait for the renewals and the reloads. The command then lists the remaining certificates, and fails
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = carrack_authority::text::duration::parse)]
     timeout: Duration,
     /// Withdraw the issuer immediately. Its certificates in use are rejected until they are renewed
     #[arg(long)]
     force: bool,
+    /// Dry run: list the certificates that must be renewed, and the destroyed hosts that the withdrawal cuts off
+    #[arg(long)]
+    plan: bool,
 }
 
 impl WithdrawArguments {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        if self.plan {
+            return self.print_plan(client, output).await;
+        }
+
         let response = self.wait_for_renewals(client, output).await?;
         if !response.withdrawn {
             return Self::report_timeout(&response, output);
@@ -46,6 +53,7 @@ impl WithdrawArguments {
         }
 
         print_certificates("Now rejected", &response, output)?;
+        print_gone_holders(&response, output)?;
         if let Some(reason) = &response.unknown_reason {
             output.note(&format!("unlisted certificates may have been in use: {}", visible(reason)));
         }
@@ -57,6 +65,28 @@ impl WithdrawArguments {
             confirmation.scope()
         ))?;
         confirmation.print(output)
+    }
+
+    async fn print_plan(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let request = IssuerWithdrawalRequest { issuer_id: self.issuer.clone(), force: self.force };
+        let plan = client.send(PLAN_ISSUER_WITHDRAWAL.with_body(&request)).await?;
+
+        if output.format() == Format::Json {
+            return output.json(&plan);
+        }
+        if plan.withdrawn {
+            return output.line("The issuer is already withdrawn or revoked.");
+        }
+
+        let effect = if self.force { "would reject" } else { "would wait for the renewal of" };
+        output.line(&format!("The withdrawal {effect} {} in use.", counted(plan.in_use_count, "certificate")))?;
+        if let Some(reason) = &plan.unknown_reason {
+            output.line(&format!("There may be more, because {}.", visible(reason)))?;
+        }
+
+        print_certificates("In use", &plan, output)?;
+        plan.waits.iter().try_for_each(|wait| output.line(&format!("  waiting: {}", visible(wait))))?;
+        print_gone_holders(&plan, output)
     }
 
     async fn wait_for_renewals(
@@ -90,8 +120,8 @@ impl WithdrawArguments {
         }
 
         let text = format!(
-            "the withdrawal is not complete: {}. Run this command again to wait longer, or use --force to have the \
-             issuer's certificates rejected now",
+            "the withdrawal is not complete: {}. Run this command again to wait longer. As a last resort, --force has \
+             the issuer's certificates rejected now",
             describe_progress(response)
         );
         Err(CliError::Pending { text })
@@ -99,10 +129,21 @@ impl WithdrawArguments {
 }
 
 fn describe_progress(response: &IssuerWithdrawalResponse) -> String {
-    match &response.unknown_reason {
-        Some(reason) => visible(reason).to_string(),
+    let usage = match &response.unknown_reason {
+        Some(reason) => reason.clone(),
         None => format!("the issuer has {} in use", counted(response.in_use_count, "certificate")),
+    };
+
+    visible(&[&[usage], &response.waits[..]].concat().join("; "))
+}
+
+fn print_gone_holders(response: &IssuerWithdrawalResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+    if response.gone_holders.is_empty() {
+        return Ok(());
     }
+
+    let hosts = visible(&response.gone_holders.join(", "));
+    output.line(&format!("The withdrawal cuts off these hosts, which were dismissed as gone: {hosts}."))
 }
 
 fn print_certificates(

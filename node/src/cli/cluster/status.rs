@@ -3,15 +3,19 @@
 use carrack_base::telemetry::problems::ProblemCode;
 use carrack_client::{
     endpoints::READ_STATUS,
-    status::{BundleStatus, CaSummary, SnapshotTransfer, StatusResponse},
+    status::{BundleStatus, CaSummary, Cause, SnapshotTransfer, StatusResponse},
 };
 
 use crate::cli::{
+    causes,
     client::Client,
     cluster::{federation, members, upgrade},
     error::CliError,
     output::{Format, Output, or_dash, visible},
 };
+
+const SHORT_FORM_LABELS: [&str; 6] =
+    ["Datacenter", "Secondary", "Leader", "Queried server", "Feature level", "Issuing"];
 
 /// Fetches the server's status and prints it.
 pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -29,10 +33,29 @@ pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), Cl
 
     match output.format() {
         Format::Json => output.json(problems)?,
-        Format::Table => with_codes(&status).try_for_each(|problem| output.line(&visible(&problem)))?,
+        Format::Table if causes::is_wide(output) || status.causes.is_empty() => {
+            with_codes(&status).try_for_each(|problem| output.line(&visible(&problem)))?;
+        }
+        Format::Table => {
+            let with_problems = status.causes.iter().filter(|cause| !cause.problems.is_empty());
+            with_problems.map(one_line).try_for_each(|line| output.line(&visible(&line)))?;
+        }
     }
     output.flush()?;
     if problems.is_empty() { Ok(()) } else { Err(CliError::Problems) }
+}
+
+/// Formats a cause for a script that reads one line for each.
+fn one_line(cause: &Cause) -> String {
+    let mut summary = cause.summary.clone();
+
+    // The message of a problem that is its own cause has the whole text.
+    if cause.problems.iter().all(|problem| !summary.contains(&problem.message)) {
+        let sentences = [Some(&cause.risk), cause.advice.as_ref()].into_iter().flatten().cloned();
+        let command = cause.command.iter().map(|command| format!("`{command}`"));
+        summary = format!("{summary}. {}", Vec::from_iter(sentences.chain(command)).join(" "));
+    }
+    causes::headline(&Cause { summary, ..cause.clone() })
 }
 
 /// Appends each problem's code to its message. Older servers send no codes.
@@ -44,6 +67,43 @@ fn with_codes(status: &StatusResponse) -> impl Iterator<Item = String> {
 }
 
 fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+    if status.causes.is_empty() || causes::is_wide(output) {
+        return print_form(status, Form::Full, output);
+    }
+
+    let mut full = Vec::new();
+    print_form(status, Form::Full, &mut Output::new(Format::Table, &mut full))?;
+
+    let form = if causes::fits_on_screen(&String::from_utf8_lossy(&full)) { Form::Full } else { Form::Short };
+    print_form(status, form, output)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Full,
+    /// Omits the Raft log, the roots and the issuers.
+    Short,
+}
+
+fn print_form(status: &StatusResponse, form: Form, output: &mut Output<'_>) -> Result<(), CliError> {
+    print_overview(status, form, output)?;
+
+    output.line("")?;
+    members::print(&status.members, output)?;
+    if let Some(ca) = status.ca.as_ref().filter(|_| form == Form::Full) {
+        print_ca(ca, output)?;
+    }
+
+    for line in causes::lines(&status.causes_or_problems(), causes::is_wide(output)) {
+        output.message(&line)?;
+    }
+    if form == Form::Short {
+        output.line("\n`--wide` also shows the roots, the issuers and every problem.")?;
+    }
+    Ok(())
+}
+
+fn print_overview(status: &StatusResponse, form: Form, output: &mut Output<'_>) -> Result<(), CliError> {
     let leader = status.leader.as_ref();
     let leader_id = leader.map(|leader| leader.node_id);
     let leader = leader.map_or("none".into(), |leader| format!("{} (id {})", leader.node_name, leader.node_id));
@@ -66,11 +126,16 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
         }
         // A certificate is released only after its record is committed, which requires a leader.
         (false, true) if leader_id.is_none() => "stopped until a leader is elected",
+        (false, true)
+            if status.problem_details.iter().any(|problem| problem.code == ProblemCode::DiskStalled.as_str()) =>
+        {
+            "stopped on a server whose disk hangs"
+        }
         (false, true) => "on",
         (false, false) => "not started: the CA is not initialized yet",
     };
 
-    output.labeled_values([
+    let values = [
         ("Datacenter", Some(status.datacenter.clone())),
         ("Trust domain", Some(status.trust_domain.clone())),
         ("Secondary", status.secondary.as_ref().map(federation::describe_issuer_validity)),
@@ -106,19 +171,10 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
             )),
         ),
         ("Issuance log head", Some(status.issuance_head.clone()).filter(|head| !head.is_empty())),
-    ])?;
+    ];
 
-    output.line("")?;
-    members::print(&status.members, output)?;
-    if let Some(ca) = &status.ca {
-        print_ca(ca, output)?;
-    }
-
-    for problem in with_codes(status) {
-        output.line("")?;
-        output.message(&format!("problem: {problem}"))?;
-    }
-    Ok(())
+    output
+        .labeled_values(values.into_iter().filter(|(label, _)| form == Form::Full || SHORT_FORM_LABELS.contains(label)))
 }
 
 /// Describes the progress of the snapshot transfers in flight.
@@ -158,7 +214,8 @@ fn print_ca(ca: &CaSummary, output: &mut Output<'_>) -> Result<(), CliError> {
     });
     let issuers = ca.issuers.iter().map(|issuer| {
         let not_after = or_dash(Some(issuer.not_after.clone()));
-        ["issuer".into(), issuer.id.clone(), issuer.phase.clone(), issuer.node_name.clone(), not_after]
+        let phase = issuer.condition.as_ref().unwrap_or(&issuer.phase).clone();
+        ["issuer".into(), issuer.id.clone(), phase, issuer.node_name.clone(), not_after]
     });
     output.table(["CA", "ID", "Phase", "Server", "Valid until"], roots.chain(issuers))?;
 

@@ -1,11 +1,11 @@
 //! The overview: whether issuing works, the problems, the servers, and the activity of the last hour.
 
 use axum::response::Response;
-use carrack_base::telemetry::problems::{ProblemCode, Severity};
+use carrack_base::telemetry::problems::ProblemCode;
 use carrack_client::{
     cluster::Activity,
     endpoints::READ_ACTIVITY,
-    status::{MemberEntry, ProblemEntry},
+    status::{Cause, MemberEntry, ProblemEntry, StatusResponse},
 };
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use super::datacenters::{self, Datacenter};
 use crate::{api::Failure, visit::Visit};
 
 /// The problems with which a server issues no certificates.
-const STOPS_ISSUING: [ProblemCode; 8] = [
+const STOPS_ISSUING: [ProblemCode; 9] = [
     ProblemCode::NoLeader,
     ProblemCode::NotInitialized,
     ProblemCode::NoIssuer,
@@ -22,13 +22,13 @@ const STOPS_ISSUING: [ProblemCode; 8] = [
     ProblemCode::HaltUnknown,
     ProblemCode::NotYetValid,
     ProblemCode::DiskFull,
+    ProblemCode::DiskStalled,
     ProblemCode::PrimarySuperseded,
 ];
 
 pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let datacenters = datacenters::all(visit).await?;
-    let mut problems = Vec::from_iter(datacenters.iter().flat_map(problems));
-    problems.sort_by_key(|problem| problem["is_critical"] != true);
+    let problems = problems(&datacenters);
 
     let is_stopped = |datacenter: &&Datacenter| {
         let stops = |problem: &ProblemEntry| STOPS_ISSUING.iter().any(|code| problem.code == code.as_str());
@@ -53,37 +53,36 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     visit.render("overview.html", values)
 }
 
-/// Returns the leader's problems, and those of another server that have a different code.
-fn problems(datacenter: &Datacenter) -> Vec<Value> {
-    let [first, other] = [&datacenter.status, &datacenter.follower_status]
-        .map(|status| status.as_ref().map_or(&[][..], |status| &status.problem_details));
-    let other = other.iter().filter(|problem| first.iter().all(|known| known.code != problem.code));
+/// Returns the leader's causes, and those of another server that have a different code.
+fn causes(datacenter: &Datacenter) -> Vec<Cause> {
+    let [mut causes, other] = [&datacenter.status, &datacenter.follower_status]
+        .map(|status| status.as_ref().map_or_else(Vec::new, StatusResponse::causes_or_problems));
 
-    let describe = |problem: &ProblemEntry| {
-        let code = ProblemCode::ALL.iter().find(|code| problem.code == code.as_str());
-        let definition = code.map(|code| code.definition());
-        json!({
-            "datacenter": datacenter.name,
-            "code": problem.code,
-            "message": problem.message,
-            "is_critical": definition.is_some_and(|definition| definition.severity == Severity::Critical),
-            "remedy": definition.map(|definition| without_links(definition.remedy)),
-        })
-    };
-    first.iter().chain(other).map(describe).collect()
+    let known: Vec<String> = causes.iter().flat_map(Cause::codes).map(str::to_owned).collect();
+    let has_new_code = |cause: &Cause| cause.codes().iter().any(|code| !known.iter().any(|known| known == code));
+
+    causes.extend(other.into_iter().filter(has_new_code));
+    causes
 }
 
-/// Replaces each Markdown link to the manual with its text.
-fn without_links(markdown: &str) -> String {
-    let mut text = markdown.to_owned();
-    while let Some(middle) = text.find("](") {
-        let start = text[..middle].rfind('[');
-        let end = text[middle..].find(')');
-        let Some((start, length)) = start.zip(end) else { break };
-        text.replace_range(middle..=middle + length, "");
-        text.remove(start);
+/// Returns the causes of all datacenters, most urgent first. A host that several datacenters report is listed once.
+fn problems(datacenters: &[Datacenter]) -> Vec<Value> {
+    let mut listed: Vec<(&Datacenter, Cause)> = Vec::new();
+
+    for datacenter in datacenters {
+        for cause in causes(datacenter) {
+            let is_same_host = |known: &Cause| {
+                !cause.parties.is_empty() && known.parties == cause.parties && known.command == cause.command
+            };
+            if !listed.iter().any(|(_, known)| is_same_host(known)) {
+                listed.push((datacenter, cause));
+            }
+        }
     }
-    text
+
+    listed.sort_by_key(|(_, cause)| cause.priority);
+    let describe = |(datacenter, cause): &(&Datacenter, Cause)| json!({ "datacenter": datacenter.name, "codes": cause.codes(), "cause": cause });
+    listed.iter().map(describe).collect()
 }
 
 /// Returns the counts per minute. Each server knows only its own denials, so they are added up.
@@ -103,15 +102,4 @@ async fn activity(visit: &Visit<'_>, members: &[MemberEntry]) -> Value {
         "denied_requests": series(|server| &server.denied_requests, u64::saturating_add),
         "missing_servers": members.len() - servers.len(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_remedy_keeps_the_text_of_its_links() {
-        assert_eq!(without_links("Start it, or [replace it](a.md#b). See [c](d)."), "Start it, or replace it. See c.");
-        assert!(ProblemCode::ALL.iter().all(|code| !without_links(code.definition().remedy).contains("](")));
-    }
 }

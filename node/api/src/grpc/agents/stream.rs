@@ -15,7 +15,7 @@ use carrack_authority::{
 use carrack_base::log;
 use carrack_proto::{
     agent::{FollowRequest, FollowResponse, Heartbeat, Nothing, Subscribe, follow_request, follow_response, subscribe},
-    convert::party::loaded_trust_from_wire,
+    convert::party::{loaded_trust_from_wire, presented_issuers_from_wire},
     lists::ListFormat,
 };
 use carrack_server::{
@@ -150,11 +150,11 @@ impl AgentStream {
                             }
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::LoadedTrust(trust)) })) => {
-                            let Some(trust) = loaded_trust_from_wire(&trust) else {
-                                yield Err(Status::invalid_argument("the agent reported invalid root IDs, or too many"));
+                            let Some((trust, issuers)) = loaded_trust_from_wire(&trust).zip(presented_issuers_from_wire(&trust)) else {
+                                yield Err(Status::invalid_argument("the agent reported invalid key IDs, or too many"));
                                 return;
                             };
-                            reporter.report(trust);
+                            reporter.report(trust, issuers);
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::DisputedRoots(disputed)) })) => {
                             // A dispute tells the operator to revoke a root, so a tenant must not be able to raise one.

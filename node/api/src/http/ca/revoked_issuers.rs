@@ -1,14 +1,12 @@
-//! Handlers that list, revoke and withdraw issuers of any datacenter. Such an issuer can no longer sign, and its leaves
-//! are rejected.
+//! Handlers that revoke issuers of any datacenter, and list the revoked and withdrawn ones. Such an issuer can no longer
+//! sign, and its leaves are rejected.
 
 use carrack_authority::{
     Command, WatchKey, issuance::issuer::IssuerReference, revocation::RevokedIssuer, time::Timestamp,
 };
 use carrack_base::log;
-use carrack_client::ca::{
-    IssuerRevocationRequest, IssuerWithdrawalRequest, IssuerWithdrawalResponse, RevokedIssuerEntry,
-};
-use carrack_server::service::{compromise::exposure::key_id, issuer_withdrawal};
+use carrack_client::ca::{IssuerRevocationRequest, RevokedIssuerEntry};
+use carrack_server::service::compromise::exposure::key_id;
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
@@ -47,14 +45,6 @@ fn withdrawn_entry((issuer, withdrawn_at): (IssuerReference, Timestamp)) -> Revo
         revoked_at: withdrawn_at.to_string(),
         withdrawn: true,
     }
-}
-
-/// `PUT /v1/carrack/issuer-withdrawal`
-pub(crate) async fn withdraw(
-    request: RequestContext,
-    body: IssuerWithdrawalRequest,
-) -> Reply<IssuerWithdrawalResponse> {
-    request.json(&issuer_withdrawal::withdraw(&request, body).await?)
 }
 
 /// `PUT /v1/carrack/issuer-revocation`: revokes an issuer of any datacenter. Runs in the primary. The issuer's server

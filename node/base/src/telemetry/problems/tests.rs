@@ -154,3 +154,12 @@ fn the_alert_rules_cover_every_problem_and_link_to_its_section() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/helm/carrack/files/alerts.yaml");
     expect_test::expect_file![path].assert_eq(&rules);
 }
+
+#[test]
+fn a_plain_remedy_keeps_the_text_of_its_links() {
+    let remedy = "Start it, or [replace it](a.md#b). See [c](d).";
+    let definition = ProblemDefinition { remedy, ..ProblemCode::NoLeader.definition() };
+
+    assert_eq!(definition.plain_remedy(), "Start it, or replace it. See c.");
+    assert!(ProblemCode::ALL.iter().all(|code| !code.definition().plain_remedy().contains("](")));
+}

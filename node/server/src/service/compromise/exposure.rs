@@ -21,7 +21,10 @@ use carrack_client::ca::{
 };
 
 use super::{describe_step, provider_credentials};
-use crate::service::{ServiceError, Session, promotion};
+use crate::{
+    service::{ServiceError, Session, promotion},
+    status::alerts::{self, REVOKE_ALL},
+};
 
 /// Maximum number of issuers that a problem names. The CA status lists all of them.
 const ISSUERS_NAMED_MAX: usize = 5;
@@ -216,28 +219,10 @@ pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let id = root.material.id;
     state.revocation().revoked_issuers().all().find(|revoked| revoked.root == id)?;
 
-    let revoke = format!("`carrack ca revoke --root {id} --force`");
-    let is_being_replaced = state.roots().rotation().is_some_and(|rotation| rotation.former == id);
-    let is_compromised = state.roots().tainted(&id).is_some_and(|tainted| tainted.is_compromised);
-    let steps = match root.phase {
-        RootPhase::Active | RootPhase::Prepared
-            if state.roots().rotation().is_some_and(|rotation| rotation.is_paused) =>
-        {
-            format!("Continue the paused rotation with `carrack ca resume`. Once this root is retired, run {revoke}")
-        }
-        RootPhase::Active if is_being_replaced => {
-            format!("Wait for the running rotation (`carrack ca status` shows what it needs), then run {revoke}")
-        }
-        RootPhase::Active | RootPhase::Prepared => {
-            format!("Rotate the root with `carrack ca rotate --watch`, then run {revoke}")
-        }
-        RootPhase::Retired if is_compromised => {
-            format!(
-                "The root is removed automatically once no certificate under it is in use. To remove the root \
-                 now, run {revoke}"
-            )
-        }
-        RootPhase::Retired => format!("The root is retired, so run {revoke}"),
+    let steps = if root.phase == RootPhase::Retired {
+        alerts::removal_advice(state, root)
+    } else {
+        format!("{}; then run {REVOKE_ALL}", alerts::replacement_advice(state, root))
     };
 
     let location =

@@ -1,6 +1,6 @@
 //! The problems that a server finds in itself and reports to its peers, so that every server's status lists them.
 
-use carrack_authority::{State, cluster::member::Member, levels::KEY_EXPOSURE_REPORTS};
+use carrack_authority::{State, cluster::member::Member, id::NodeId, levels::KEY_EXPOSURE_REPORTS};
 use carrack_base::{
     config::key_encryption::{OFF, WRAPPING_KEY},
     telemetry::problems::{Problem, ProblemCode as Code},
@@ -8,7 +8,7 @@ use carrack_base::{
 use carrack_proto::server::ReportResponse;
 
 use super::{key_encryption, own_key_exposure, server_report};
-use crate::context::ServerContext;
+use crate::{context::ServerContext, status::waits::with_awaited_subscribers};
 
 type ReportField = fn(&mut ReportResponse) -> &mut Option<String>;
 
@@ -18,6 +18,7 @@ const SERVER_PROBLEMS: &[(Section, Code, ReportField)] = &[
     (Section::Recovery, Code::SecondPrimary, |report| &mut report.second_primary_problem),
     (Section::Recovery, Code::PromotionRefused, |report| &mut report.refused_promotion_problem),
     (Section::Recovery, Code::RevocationLost, |report| &mut report.lost_revocation_problem),
+    (Section::Server, Code::DiskStalled, |report| &mut report.stalled_disk_problem),
     (Section::Server, Code::BackupFailing, |report| &mut report.backup_problem),
     (Section::Server, Code::WrappingKeyUnavailable, |report| &mut report.wrapping_key_problem),
     (Section::Server, Code::WrappingKeyExposed, |report| &mut report.exposed_wrapping_key_problem),
@@ -57,30 +58,40 @@ impl<'a> ServerProblems<'a> {
 
     pub(in crate::status) fn list(&mut self, section: Section) -> Vec<Problem> {
         let rows = SERVER_PROBLEMS.iter().filter(|(row_section, ..)| *row_section == section);
-        rows.flat_map(|&(_, code, field)| code.each(self.messages(code, field))).collect()
+        rows.flat_map(|&(_, code, field)| self.problems(code, field)).collect()
     }
 
-    fn messages(&mut self, code: Code, field: ReportField) -> Vec<String> {
-        let own_node = self.context.identity.node;
+    fn problems(&mut self, code: Code, field: ReportField) -> Vec<Problem> {
+        let context = self.context;
+        let state = self.state;
+        let own_node = context.identity.node;
 
-        match code {
-            // Below this level, the reports omit the exposure, so a server knows only its own.
-            Code::WrappingKeyExposed if !self.state.cluster().supports(KEY_EXPOSURE_REPORTS) => {
-                own_key_exposure(self.context).into_iter().collect()
-            }
-            Code::KeysNotEncrypted => {
-                let mut messages = self.reported(field, |_| true);
-                messages.extend(partial_encryption_problem(self.context, self.state));
-                messages
-            }
+        // Below this level, the reports omit the exposure, so a server knows only its own.
+        if code == Code::WrappingKeyExposed && !state.cluster().supports(KEY_EXPOSURE_REPORTS) {
+            return code.each(own_key_exposure(context)).collect();
+        }
+
+        let reported = match code {
             // This server's readiness already says why it cannot issue, and a leaving server is not expected to.
             Code::ServerNotIssuing => self.reported(field, |member| member.node != own_node && !member.is_leaving),
+            Code::DiskStalled => self.reported(field, |member| member.node != own_node),
             _ => self.reported(field, |_| true),
+        };
+
+        let problems = reported.into_iter().map(|(node, message)| match code {
+            Code::ServerNotIssuing => with_awaited_subscribers(context, state, node, code.with(message)),
+            _ => code.with(message),
+        });
+
+        let mut problems: Vec<Problem> = problems.collect();
+        if code == Code::KeysNotEncrypted {
+            problems.extend(code.each(partial_encryption_problem(context, state)));
         }
+        problems
     }
 
     /// Returns one message for each selected server whose report has `field` set.
-    fn reported(&mut self, field: ReportField, is_selected: impl Fn(&Member) -> bool) -> Vec<String> {
+    fn reported(&mut self, field: ReportField, is_selected: impl Fn(&Member) -> bool) -> Vec<(NodeId, String)> {
         let mut peers = self.context.status.reports.peers.lock();
         let mut messages = Vec::new();
 
@@ -92,7 +103,7 @@ impl<'a> ServerProblems<'a> {
             };
 
             if let Some(Some(problem)) = report.map(field) {
-                messages.push(format!("on server {}, {problem}", member.name));
+                messages.push((member.node, format!("on server {}, {problem}", member.name)));
             }
         }
         messages

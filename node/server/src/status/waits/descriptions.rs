@@ -1,9 +1,11 @@
 //! Describes each wait for an operator, with the command that ends it.
 
+use std::collections::BTreeSet;
+
 use carrack_authority::{
     plan::waits::{Detail, PartyKind, Wait, WaitKind, WaitState},
     revocation::crl::LATE_AFTER,
-    roots::mesh::MeshKind,
+    roots::{mesh::MeshKind, party::LocatedParty},
     spiffe::Name,
     state::RootDependency,
     text::{error_text::counted, stable_text::FORCE_ACTIVATE},
@@ -26,8 +28,27 @@ pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
         Detail::Mesh(mesh) => format!("a mesh is cut off: {}", meshes::describe_cut_off(mesh)),
         Detail::CrlGap(gap) => format!("verifiers enforce CRLs, but {gap}"),
         Detail::Dependency(dependency) => describe_dependency(dependency),
-        Detail::None => describe_harm(wait).unwrap_or_else(|| describe_step(wait)),
+        Detail::None => match describe_harm(wait) {
+            Some(harm) => format!("{harm}{}", describe_reporters(wait)),
+            None => describe_step(wait),
+        },
     }
+}
+
+/// Any token with `service:write` can send a false report, so the operator needs to know which one did.
+fn describe_reporters(wait: &Wait) -> String {
+    let tokens = Vec::from_iter(wait.parties.reporters.iter().map(ToString::to_string));
+    let accessor = match tokens.as_slice() {
+        [] => return String::new(),
+        [only] => only,
+        _ => "ACCESSOR",
+    };
+
+    format!(
+        ". Reported with the token {}; to end a false report, run `carrack acl token delete {accessor}`, and then \
+         dismiss the party",
+        tokens.join(", ")
+    )
 }
 
 /// Describes a step that waits for the parties.
@@ -44,7 +65,9 @@ fn describe_step(wait: &Wait) -> String {
              `carrack status` to see why"
         ),
         WaitKind::Partners => format!("partners (federated trust domains) have until {deadline} to fetch the new root"),
-        WaitKind::RotationCrls => format!("the CRL subscribers have until {deadline} to load the new CRLs{names}"),
+        WaitKind::RotationCrls => {
+            format!("the CRL subscribers have until {deadline} to load the new CRLs{names}{}", host_advice(wait))
+        }
         WaitKind::Pause => "the rotation is paused before activation: `carrack ca resume` continues it, `carrack ca \
                             rollback` rolls it back"
             .into(),
@@ -54,8 +77,19 @@ fn describe_step(wait: &Wait) -> String {
             "before root {key} is removed, the programs have until {deadline} to load their renewed certificates{names}"
         ),
         WaitKind::NewIssuerCrl | WaitKind::RenewedIssuerCrl => {
-            format!("the CRL subscribers have until {deadline} to load the CRL of the new issuer {key}{names}")
+            let advice = host_advice(wait);
+            format!("the CRL subscribers have until {deadline} to load the CRL of the new issuer {key}{names}{advice}")
         }
+        WaitKind::IssuerRenewal => {
+            format!(
+                "the certificates of issuer {key} must be renewed before its withdrawal{names}{}",
+                host_advice(wait)
+            )
+        }
+        WaitKind::IssuerLoad => format!(
+            "before issuer {key} is withdrawn, the programs have until {deadline} to load their renewed \
+             certificates{names}"
+        ),
         WaitKind::JwtKey => format!("{parties} has until {deadline} to publish the JWT-SVID key {key}"),
         kind => format!("{}: {parties}", kind.rule().description),
     }
@@ -81,18 +115,25 @@ fn describe_harm(wait: &Wait) -> Option<String> {
             remedy(wait)
         ),
         WaitKind::MissedRevocation => format!(
-            "a certificate or a JWT-SVID key was revoked after the last contact with {parties}, so it may still be \
-             accepted there. {}",
+            "a certificate, an issuer, a JWT-SVID key or a federated bundle was revoked or withdrawn after the last \
+             contact with {parties}, so it may still be accepted there. {}",
+            remedy(wait)
+        ),
+        WaitKind::WithdrawnLeaf => format!(
+            "the programs of {parties} still present a certificate of the withdrawn issuer {key}, which verifiers \
+             reject. {}",
             remedy(wait)
         ),
         WaitKind::CrlMissing => format!(
-            "these CRL subscribers lack the CRL of an issuer that already signs, and reject its certificates: {parties}"
+            "these CRL subscribers lack the CRL of an issuer that already signs, and reject its certificates: \
+             {parties}{}",
+            host_advice(wait)
         ),
         WaitKind::CrlLate => format!(
             "these CRL subscribers have not loaded the CRLs within {} s, so they may accept revoked certificates, and \
-             new issuers wait for them: {parties}. Check their agents and reload hooks, or run `carrack ca \
-             crl-subscribers --remove ID` for one that no longer exists",
-            LATE_AFTER.as_secs()
+             new issuers wait for them: {parties}{}",
+            LATE_AFTER.as_secs(),
+            host_advice(wait)
         ),
         WaitKind::JwtKey if wait.state == WaitState::Harmful => format!(
             "{parties} has not confirmed the JWT-SVID key {key}, so its verifiers may reject the JWT-SVIDs that this \
@@ -116,16 +157,44 @@ fn remedy(wait: &Wait) -> String {
         return "Check the reload hooks, and the log of the process that writes the files".into();
     };
 
-    let restore = match wait.parties.kind {
-        PartyKind::Datacenter => "Reattach that former primary, or join its agents to another datacenter",
-        PartyKind::Program => "Start or reconnect each `carrack leaf get --renew`",
-        _ => "Start or reconnect each agent",
+    let advice = match wait.parties.kind {
+        PartyKind::Datacenter => format!(
+            "Reattach that former primary, or join its agents to another datacenter. If the programs no longer run, \
+             run `{}`",
+            dismissal(wait)
+        ),
+        PartyKind::Program => format!("Start or reconnect each `carrack leaf get --renew`. {}", gone_advice(wait)),
+        _ => format!("Start or reconnect each agent. {}", gone_advice(wait)),
     };
-    format!(
-        "{restore}. If the programs no longer run, run `{}`. Their last certificate expires at {}",
-        dismissal(wait),
-        lease.floor_to_second()
-    )
+    format!("{advice}. Their last certificate expires at {}", lease.floor_to_second())
+}
+
+/// Returns the sentences to append for parties that may be connected or not.
+fn host_advice(wait: &Wait) -> String {
+    if let Some(datacenter) = wait.parties.owners.iter().find_map(LocatedParty::as_datacenter) {
+        return format!(". `carrack ca status --dc {datacenter}` names them");
+    }
+    if hosts(wait).is_empty() {
+        return String::new();
+    }
+
+    format!(". Start a host that is down, or check its log. {}", gone_advice(wait))
+}
+
+fn gone_advice(wait: &Wait) -> String {
+    let hosts = hosts(wait);
+    let datacenters = BTreeSet::from_iter(hosts.iter().map(|host| host.datacenter.as_str()));
+
+    let datacenter = if let [only] = Vec::from_iter(datacenters)[..] { only } else { "DATACENTER" };
+    let id = if let [only] = hosts[..] { only.id.to_string() } else { "ID".into() };
+
+    format!("If a host is destroyed, run `carrack ca dismiss --party {id} --gone --dc {datacenter}`")
+}
+
+/// Returns the distinct agents and programs behind the parties of a wait.
+fn hosts(wait: &Wait) -> Vec<&LocatedParty> {
+    let hosts = wait.parties.owners.iter().filter(|owner| owner.id.is_workload_host());
+    BTreeSet::from_iter(hosts).into_iter().collect()
 }
 
 /// Returns a command that ends the wait without its parties.
@@ -142,13 +211,21 @@ pub(super) fn command(wait: &Wait) -> Option<String> {
         }
         // Only a revocation ends these early, and an ordinary rotation is no reason for that.
         (WaitKind::LeafExpiry | WaitKind::Renewal, _) => return None,
+        (WaitKind::IssuerRenewal | WaitKind::IssuerLoad, _) => format!("ca withdraw --issuer {} --force", wait.key?),
         (WaitKind::LeafLoad, _) => {
             format!("ca revoke --root {} --force", wait.key?)
         }
         (WaitKind::NewIssuerCrl | WaitKind::RenewedIssuerCrl | WaitKind::CrlMissing | WaitKind::CrlLate, _) => {
             "ca crl-subscribers --remove ID".into()
         }
-        (WaitKind::NextRootMissing | WaitKind::RootMissing | WaitKind::RevokedRoot | WaitKind::MissedRevocation, _) => {
+        (
+            WaitKind::NextRootMissing
+            | WaitKind::RootMissing
+            | WaitKind::RevokedRoot
+            | WaitKind::MissedRevocation
+            | WaitKind::WithdrawnLeaf,
+            _,
+        ) => {
             return Some(dismissal(wait));
         }
         _ => format!("ca rotate {FORCE_ACTIVATE}"),
@@ -178,9 +255,9 @@ fn describe_servers(wait: &Wait, servers: &str) -> String {
              restarted waits until every registered agent has it, for at most one minute"
         ),
         lagging => format!(
-            "agents connected to {servers} do not have the new root yet ({lagging} lagging: {}); if an agent does not \
-             recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent remove`",
-            wait.parties
+            "agents connected to {servers} do not have the new root yet ({lagging} lagging: {}){}",
+            wait.parties,
+            host_advice(wait)
         ),
     }
 }

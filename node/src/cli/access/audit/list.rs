@@ -220,6 +220,8 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
         Some(record.target.clone()).filter(|target| !target.is_empty()),
         record.summarize_update().map(|fields| format!("({fields})")),
         (other_changes > 0).then(|| format!("(and {other_changes} more)")),
+        record.forced.then(|| "(forced)".into()),
+        (!record.cut_off.is_empty()).then(|| format!("(cut off: {})", record.cut_off.join(", "))),
         record.count.filter(|count| *count > 1).map(|count| format!("({count} times)")),
         record.reason.as_ref().map(|reason| format!("- {reason}")),
     ];

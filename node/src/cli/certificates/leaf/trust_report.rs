@@ -46,12 +46,13 @@ async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &
         return Ok(());
     };
 
-    let format_ids = |roots: &BTreeSet<KeyId>| roots.iter().map(KeyId::to_string).collect();
+    let format_ids = |ids: &BTreeSet<KeyId>| ids.iter().map(KeyId::to_string).collect();
     let body = ProgramReportRequest {
         name: name_with_host(&escape_name(&files.program_name)),
         loaded_roots: format_ids(&trust.trusted_by_all),
         trusted_roots: format_ids(&trust.trusted_by_any),
         presented_roots: format_ids(&trust.presented),
+        presented_issuers: format_ids(&writer.programs.presented_issuers()),
         expires_at: expires_at.to_string(),
     };
 

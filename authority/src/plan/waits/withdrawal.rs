@@ -1,0 +1,107 @@
+//! The waits of a drained issuer, before an operator's request withdraws it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{Renewal, Urgency, Wait, WaitKind, Waits};
+use crate::{
+    id::KeyId,
+    issuance::{
+        HolderId, IssuanceRecord,
+        issuer::{Issuer, IssuerPhase},
+    },
+    levels::{PARTY_DETAILS, readers::Reader},
+    roots::party::{PartyId, PartyRecord},
+    time::Timestamp,
+};
+
+/// How long a leaf counts as in use after its renewal. It covers the clients that report no reloads, and the time that
+/// the report of another party needs to be committed.
+const RENEWAL_ALLOWANCE: Duration = Duration::from_secs(12);
+
+impl<'a> Waits<'a> {
+    /// Returns the waits of all drained issuers of this datacenter.
+    pub fn of_withdrawals(&self) -> Vec<Wait> {
+        self.state.issuance().issuers().flat_map(|issuer| self.of_withdrawal(issuer)).collect()
+    }
+
+    /// Returns the waits for the holders of a drained issuer's leaves. A live issuer still waits for its replacement.
+    pub fn of_withdrawal(&self, issuer: &Issuer) -> Vec<Wait> {
+        let revocation = self.state.revocation();
+        let is_draining = revocation.is_issuer_drained(&issuer.id) && !revocation.rejects_issuer(&issuer.id);
+        if !is_draining || issuer.phase == IssuerPhase::Live {
+            return Vec::new();
+        }
+
+        // An emergency elsewhere is no reason to cut off programs for an issuer whose key is safe.
+        let waits = self.with_urgency(Urgency::Routine);
+        let last_renewal = self.last_renewal([issuer.id]);
+
+        let mut open = waits.for_issuer_renewals(issuer, last_renewal.unwrap_or(self.now));
+        if let Some(since) = last_renewal {
+            open.extend(waits.for_issuer_load(issuer, since));
+        }
+        open
+    }
+
+    /// Returns the leaves of a local issuer that are in use, or were renewed only a moment ago.
+    pub fn presented_leaves(&self, issuer: KeyId) -> impl Iterator<Item = &'a IssuanceRecord> + use<'a> {
+        let log = self.state.issuance().log();
+        let now = self.now;
+
+        let is_just_renewed = move |record: &IssuanceRecord| {
+            let successor = record.successor().and_then(|sequence| log.find_by_sequence(sequence));
+            successor.is_some_and(|successor| now.since(successor.recorded_at) < RENEWAL_ALLOWANCE)
+        };
+
+        log.for_issuer(issuer)
+            .filter(move |record| record.issuance.not_after >= now)
+            .filter(move |record| log.is_in_use(record) || is_just_renewed(record))
+    }
+
+    fn for_issuer_renewals(&self, issuer: &Issuer, since: Timestamp) -> Vec<Wait> {
+        let log = self.state.issuance().log();
+        let in_use = log.for_issuer(issuer.id).filter(|record| log.is_in_use(record));
+
+        let mut holders = BTreeSet::new();
+        let mut deadline = None;
+
+        for (leaf, renewal) in self.classify(issuer.root, in_use) {
+            let holder = match (renewal, &leaf.holder.id) {
+                (Renewal::Awaited(holder) | Renewal::Disconnected(holder), _) => holder,
+                (Renewal::HolderRemoved, HolderId::Agent(name)) => PartyId::Agent(name.clone()),
+                _ => continue,
+            };
+
+            holders.insert(holder);
+            deadline = deadline.max(Some(leaf.not_after));
+        }
+
+        let open = |parties| Wait { deadline, ..self.open(WaitKind::IssuerRenewal, Some(issuer.id), parties, since) };
+        self.list_holders(&holders).into_iter().map(open).collect()
+    }
+
+    fn for_issuer_load(&self, issuer: &Issuer, since: Timestamp) -> Vec<Wait> {
+        let groups = self.verifiers_behind(|party| self.awaits(party) && self.may_present(party, &issuer.id));
+
+        let waits =
+            groups.iter().map(|group| self.open(WaitKind::IssuerLoad, Some(issuer.id), self.summarize(group), since));
+        // A party of an older release never confirms its reload, so it would stay listed forever.
+        waits.filter(Wait::is_blocking).collect()
+    }
+
+    /// A party that does not report its issuers gets the whole time that a reload can take.
+    fn may_present(&self, party: &PartyRecord, issuer: &KeyId) -> bool {
+        let cluster = self.state.cluster();
+        let presented: Vec<_> = self.state.roots().parties().presented_issuers(&party.id).collect();
+
+        let reports_issuers = match &party.id {
+            PartyId::Agent(name) if let Some(agent) = cluster.agent(name) => {
+                cluster.supports(PARTY_DETAILS) && cluster.level_of(&Reader::Agent(agent.public_key)) >= PARTY_DETAILS
+            }
+            // A program always has a certificate.
+            PartyId::Program(_) => !presented.is_empty(),
+            _ => true,
+        };
+        !reports_issuers || presented.contains(&issuer)
+    }
+}

@@ -1,0 +1,132 @@
+//! One entry for all roots that must leave the trust bundle.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use carrack_authority::{
+    State,
+    id::KeyId,
+    issuance::HolderId,
+    plan::waits::{Renewal, Waits},
+    roots::root::{Root, RootPhase},
+    spiffe::Name,
+    text::error_text::counted,
+};
+use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
+use carrack_client::status::{Cause, Priority};
+
+use super::Group;
+use crate::{
+    context::ServerContext,
+    status::{
+        alerts,
+        lagging_parties::{Effect, LaggingParties},
+        lingering_leaves,
+    },
+};
+
+pub(super) const CODES: [Code; 2] = [Code::RootCompromised, Code::RevokedIssuerTrusted];
+const REVOKE_ALL: &str = "carrack ca revoke --compromised-roots";
+
+pub(super) fn group(
+    context: &ServerContext,
+    state: &State,
+    lagging: &[(Name, LaggingParties)],
+    problems: Vec<Problem>,
+) -> Option<Group> {
+    if problems.is_empty() {
+        return None;
+    }
+
+    let roots = exposed_roots(context, state);
+    let mut parties = lagging.iter().flat_map(|(_, lagging)| &lagging.parties);
+    let is_held_by_hosts = parties.any(|party| party.effects.contains(&Effect::HoldsExposedRoot));
+    let (advice, command) = advise(context, state, &roots, is_held_by_hosts);
+
+    let mut risk = "Verifiers accept certificates that a stolen key signs.".to_owned();
+    if problems.iter().any(|problem| problem.code == Code::RevokedIssuerTrusted) {
+        risk.push_str(" `authorize` denies every request without ClientCert.");
+    }
+
+    let cause = Cause {
+        priority: Priority::Security,
+        summary: summarize(&roots),
+        risk,
+        advice: Some(advice),
+        command,
+        ..Cause::default()
+    };
+    Some(Group::new(cause, problems))
+}
+
+/// A secondary learns from the primary's report that a root is compromised before the taint arrives.
+fn exposed_roots(context: &ServerContext, state: &State) -> Vec<Arc<Root>> {
+    let mut ids: BTreeSet<KeyId> = state.exposed_roots().iter().map(|root| root.material.id).collect();
+    ids.extend(alerts::compromised_roots(context, state).iter().map(|alert| alert.id));
+
+    let mut roots = state.roots().mesh().bundle();
+    roots.retain(|root| ids.contains(&root.material.id));
+    roots
+}
+
+fn summarize(roots: &[Arc<Root>]) -> String {
+    let is_active = roots.iter().any(|root| root.phase == RootPhase::Active);
+
+    match roots {
+        [only] if is_active => format!("the compromised root {} is still active", only.material.id),
+        [only] => format!("the compromised root {} is still in the trust bundle", only.material.id),
+        _ if is_active => format!("{} compromised roots are in the trust bundle, and one is still active", roots.len()),
+        _ => format!("{} compromised roots are still in the trust bundle", roots.len()),
+    }
+}
+
+/// Returns the advice, and the command that its last sentence introduces.
+fn advise(
+    context: &ServerContext,
+    state: &State,
+    roots: &[Arc<Root>],
+    is_held_by_hosts: bool,
+) -> (String, Option<String>) {
+    let mut advice = Vec::new();
+
+    if let Some(unretired) = roots.iter().find(|root| root.phase != RootPhase::Retired) {
+        if let Some(primary) = state.cluster().primary() {
+            let advice = "The primary replaces the root, and shows the next step:";
+            return (advice.into(), Some(format!("carrack status --dc {primary}")));
+        }
+
+        if unretired.phase == RootPhase::Active && alerts::is_replacement_unattended(context, state) {
+            advice.push("A rotation is replacing the active root.".to_owned());
+        } else {
+            advice.push(format!("{}.", alerts::replacement_advice(state, unretired)));
+        }
+    }
+
+    if is_held_by_hosts {
+        advice.push("The hosts above must first return, or be dismissed as gone.".into());
+    }
+    advice.extend(describe_unattended(context, state, roots));
+    advice.extend(roots.iter().filter_map(|root| lingering_leaves::long_lived_under(state, root.material.id)));
+
+    let subject = if advice.is_empty() { "This command" } else { "This command then" };
+    advice.push(format!("{subject} waits for the renewals, and removes every compromised root:"));
+    (advice.join(" "), Some(REVOKE_ALL.into()))
+}
+
+/// Counts the certificates that keep a retired root in use, and that are not explained by an absent agent.
+fn describe_unattended(context: &ServerContext, state: &State, roots: &[Arc<Root>]) -> Option<String> {
+    let presence = context.wait_presence();
+    let waits = Waits::new(state, context.now(), &presence);
+
+    let retired = roots.iter().filter(|root| root.phase == RootPhase::Retired);
+    let renewals = retired.flat_map(|root| waits.renewals(root.material.id));
+    let unattended = renewals.filter(|(leaf, renewal)| match renewal {
+        Renewal::Manual | Renewal::Abandoned => true,
+        Renewal::HolderRemoved => !matches!(leaf.holder.id, HolderId::Agent(_)),
+        Renewal::Awaited(_) | Renewal::Disconnected(_) | Renewal::Pod => false,
+    });
+
+    let count = unattended.count() as u64;
+    (count > 0).then(|| {
+        format!("Replace or revoke {} that no agent renews (see `carrack ca status`).", counted(count, "certificate"))
+    })
+}
