@@ -1,5 +1,8 @@
 //! The deadlines of the waits for agents, and the records of the parties that stay behind.
 
+mod gone_hosts;
+mod withdrawals;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
