@@ -266,6 +266,23 @@ async fn is_loss_detected_after(steps: impl AsyncFnOnce(&mut LogStore)) -> bool 
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_duration_of_a_hanging_write_is_reported_until_it_finishes() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let ports = LogPorts { workers: Arc::new(OnTestRuntime), ..ports(directory.path(), on_memory(&disk)) };
+    let mut log = LogStore::open(OWNER, ports).await.unwrap();
+
+    disk.syncs_allowed.forget_permits(usize::MAX);
+    log.append([entry(0)], IOFlushed::noop()).await.unwrap();
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(log.pending_write_duration(), Duration::from_secs(30));
+
+    disk.syncs_allowed.add_permits(1000);
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(log.pending_write_duration(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_high_water_file_is_at_most_a_second_old() {
     let early_tick = async |log: &mut LogStore| log.tick();
     let late_tick = async |log: &mut LogStore| {

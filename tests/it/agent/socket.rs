@@ -139,7 +139,7 @@ fn a_denial_closes_an_open_connection_while_the_agent_cannot_issue() {
 }
 
 #[test]
-fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
+fn a_restarted_agents_earlier_leaf_is_released_once_its_program_has_a_new_one() {
     let (cluster, mut agent, _directory, socket) = form();
     bind(&cluster, "web");
     let _proxy = Proxy::start("web", &socket, &["--listen", &free_address().to_string(), "--to", "127.0.0.1:1"]);
@@ -156,13 +156,9 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
     agent.start(None);
     wait_for_leaves(2);
 
-    cluster.carrack(&["ca", "rotate"]).expect_output();
-    let status = wait::until("only the abandoned certificate to remain", || {
-        let status = cluster.carrack(&["ca", "status"]).expect_output();
-        wait::holds(status.contains("no longer renews it"), || status.clone()).map(|()| status)
-    });
-    assert_eq!(status.matches("no longer renews it").count(), 1, "{status}");
-    cluster.carrack(&["ca", "status", "--watch"]).expect_output();
+    let issuer = cluster.any().status(&cluster.token).unwrap()["Ca"]["Issuers"][0]["Id"].take();
+    let withdrawal = cluster.carrack(&["ca", "withdraw", "--issuer", issuer.as_str().unwrap(), "--format", "json"]);
+    assert_eq!(withdrawal.expect_json()["InUseCount"], 0);
 }
 
 #[test]

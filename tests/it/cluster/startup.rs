@@ -126,3 +126,20 @@ fn a_token_of_a_different_cluster_gets_no_advice_about_the_network() {
 
     assert!(errors.contains("no server could be verified") && errors.contains("different cluster"), "{errors}");
 }
+
+#[test]
+fn a_new_secondary_never_rejects_a_valid_token_while_it_starts() {
+    let directory = TempDir::new().unwrap();
+    let primary = Cluster::form(1);
+
+    let mut secondary = Server::new("a", directory.path());
+    set_flags(&mut secondary, &["--without-recovery", "--datacenter", "dc2"]);
+    secondary.start(Start::BootstrapSecondary(&primary.federation_token("dc2")));
+
+    let client = secondary.client().with_token(&primary.token);
+    wait::until("the secondary to accept the token", || {
+        let response = client.send("GET", "/v1/carrack/status", None)?;
+        assert_ne!(response.status, 403, "{}", response.body);
+        wait::holds(response.status == 200, || response.body.clone())
+    });
+}

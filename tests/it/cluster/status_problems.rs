@@ -49,14 +49,14 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
     let servers = || primary.servers.iter().chain(&secondary.servers[..1]);
     for server in servers() {
         wait_for_problem_on(server, token, "root_compromised", &format!("the compromised root {root}"));
-        wait_for_problem_on(server, token, "root_compromised", "with `carrack ca resume`; then remove the root");
+        wait_for_problem_on(server, token, "root_compromised", "with `carrack ca resume`; then run");
         wait_for_problem_on(server, token, "rotation_stalled", "paused although a server is compromised");
         wait_for_metric(server, "carrack_active_root_compromised 1");
         wait_for_metric(server, "carrack_rotation_stalled 1");
     }
 
     primary.carrack(&["ca", "resume"]).expect_output();
-    let revoke = format!("Remove it with `carrack ca revoke --root {root} --force`");
+    let revoke = format!("Only if you cannot wait, `carrack ca revoke --root {root} --force`");
     for server in servers() {
         wait_for_problem_on(server, token, "root_compromised", &revoke);
         wait_for_metric(server, "carrack_active_root_compromised 0");

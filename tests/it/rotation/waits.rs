@@ -3,10 +3,12 @@
 //! The waits for CRL subscribers are tested in `revocation/crls/issuers.rs`.
 
 mod absent_agents;
+mod incidents;
 mod jwt_keys;
 mod reload_hooks;
 mod revoked_roots;
 mod watch;
+mod withdrawals;
 
 use std::fs;
 
@@ -33,6 +35,25 @@ fn read(cluster: &Cluster, path: &str) -> Value {
 
 fn is_in_bundle(cluster: &Cluster, root_id: &str) -> bool {
     roots::ids(cluster).iter().any(|id| id == root_id)
+}
+
+/// Waits until a cause in the status is about `party`, and returns it.
+#[track_caller]
+fn wait_for_cause(cluster: &Cluster, party: &str) -> Value {
+    wait::until(&format!("a cause about {party}"), || {
+        let status = cluster.any().status(&cluster.token)?;
+        let cause = elements(&status["Causes"]).iter().find(|cause| cause["Parties"][0] == party);
+        cause.cloned().ok_or_else(|| status["Causes"].to_string())
+    })
+}
+
+/// Runs a command that the status has suggested, as an operator would paste it.
+#[track_caller]
+fn paste(cluster: &Cluster, suggestion: &Value) {
+    for command in text(suggestion).split(" && ") {
+        let arguments: Vec<&str> = command.split(' ').skip(1).collect();
+        cluster.carrack(&arguments).expect_output();
+    }
 }
 
 fn open_waits(cluster: &Cluster) -> Vec<Value> {

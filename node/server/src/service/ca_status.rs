@@ -35,6 +35,7 @@ use super::compromise::{
     exposure::{self, company_root_warning, revoked_issuer_advice, trusted_removed_datacenters},
     root_removal::gone_holders,
 };
+use super::parties::disconnected_agent_of;
 use crate::{
     context::ServerContext,
     issuance::service::halt_unknown_reason,
@@ -342,6 +343,10 @@ fn unattended_entry(state: &State, leaf: &Issuance, renewal: &Renewal) -> Unatte
         (Renewal::HolderRemoved, HolderId::Server(node)) => Some(format!("server {node}")),
         _ => None,
     };
+    let disconnected_holder = match renewal {
+        Renewal::Disconnected(holder) => Some(holder.clone()),
+        _ => disconnected_agent_of(state, leaf),
+    };
 
     UnattendedEntry {
         identity: leaf.identity.to_string(),
@@ -351,7 +356,7 @@ fn unattended_entry(state: &State, leaf: &Issuance, renewal: &Renewal) -> Unatte
         abandoned: *renewal == Renewal::Abandoned,
         removed_holder,
         datacenter: state.cluster().identity().map(|own| own.datacenter.to_string()),
-        disconnected_holder: if let Renewal::Disconnected(holder) = renewal { Some(holder_name(holder)) } else { None },
+        disconnected_holder: disconnected_holder.as_ref().map(holder_name),
     }
 }
 

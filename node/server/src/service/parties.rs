@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use carrack_authority::{
     Command, State,
     id::KeyId,
-    issuance::{Grant, HolderId, IssuanceRecord},
+    issuance::{Grant, HolderId, Issuance, IssuanceRecord},
     levels::{GONE_HOSTS, LOADED_TRUST},
     revocation::crl::subscriber::SubscriberId,
     roots::party::{
@@ -157,6 +157,14 @@ pub(crate) fn leaves_in_use<'a>(state: &'a State, id: &PartyId) -> Vec<&'a Issua
     };
     leaves.retain(|record| log.is_in_use(record));
     leaves
+}
+
+/// Returns the agent that holds a certificate, if it is disconnected. Unlike a renewal's wait, this has no grace period.
+pub(crate) fn disconnected_agent_of(state: &State, leaf: &Issuance) -> Option<PartyId> {
+    let HolderId::Agent(name) = &leaf.holder.id else { return None };
+    let agent = state.roots().parties().find(&PartyId::Agent(name.clone()))?;
+
+    agent.disconnected_for(state.now()).is_some().then(|| agent.id.clone())
 }
 
 /// The issuance log does not name a program without an agent. Its default slot has the same host and directory as its

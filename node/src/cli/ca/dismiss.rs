@@ -165,8 +165,7 @@ impl DismissArguments {
             );
         };
         output.line(&format!(
-            "Nothing waits for a gone party or for its certificates ({} in use), unless it reconnects. Nothing is \
-             revoked.",
+            "Nothing waits for a gone party, unless it reconnects. The dismissal ends the use of {}, and revokes nothing.",
             counted(certificates, "certificate")
         ))?;
 

@@ -44,7 +44,7 @@ pub(super) async fn run(
     } else {
         result.roots.iter().try_for_each(|root| output.line(&describe(root, "is removed")))?;
         if remaining == 0 {
-            output.line(&format!("No compromised root is left in the trust bundle {}.", confirmation.scope()))?;
+            output.line(&format!("All compromised roots are removed {}.", confirmation.scope()))?;
         }
 
         confirmation.print(output)?;
@@ -100,13 +100,13 @@ async fn revoke_when_unused(
         result.roots = removed.chain(result.roots).collect();
 
         let limit = if result.waiting { WAIT_MAX } else { WAIT_MIN };
-        let Some(blocker) = result.roots.iter().find_map(|root| root.blocker.as_ref()) else { return Ok(result) };
+        let Some(blocked) = result.roots.iter().find(|root| root.blocker.is_some()) else { return Ok(result) };
         if started.elapsed() >= limit {
             return Ok(result);
         }
 
         if is_first {
-            output.note(&format!("waiting for a root, because {blocker}"));
+            output.note(&format!("waiting. {}", describe(blocked, "")));
         }
         earlier = result.roots;
         sleep(POLL_INTERVAL).await;

@@ -20,12 +20,12 @@ fn agent() -> PartyId {
 }
 
 pub(super) fn commands() -> [Command; 3] {
-    let gone = GoneParty { id: agent(), leaves: vec![Serial([1; 16])] };
+    let gone = GoneParty { id: agent(), leaves: vec![Serial([1; 20])] };
     let issuer = IssuerReference {
         id: KeyId([3; 20]),
         key_identifier: KeyId([4; 20]),
         root: KeyId([5; 20]),
-        serial: Serial([6; 16]),
+        serial: Serial([6; 20]),
         not_after: Timestamp(7),
     };
 

@@ -17,6 +17,7 @@ use carrack_client::status::{Cause, Priority};
 use super::Group;
 use crate::{
     context::ServerContext,
+    service::parties::disconnected_agent_of,
     status::{
         alerts,
         lagging_parties::{Effect, LaggingParties},
@@ -120,7 +121,8 @@ fn describe_unattended(context: &ServerContext, state: &State, roots: &[Arc<Root
     let retired = roots.iter().filter(|root| root.phase == RootPhase::Retired);
     let renewals = retired.flat_map(|root| waits.renewals(root.material.id));
     let unattended = renewals.filter(|(leaf, renewal)| match renewal {
-        Renewal::Manual | Renewal::Abandoned => true,
+        Renewal::Manual => true,
+        Renewal::Abandoned => disconnected_agent_of(state, leaf).is_none(),
         Renewal::HolderRemoved => !matches!(leaf.holder.id, HolderId::Agent(_)),
         Renewal::Awaited(_) | Renewal::Disconnected(_) | Renewal::Pod => false,
     });
