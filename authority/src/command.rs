@@ -671,6 +671,6 @@ pub enum Command {
         node: NodeId,
     },
     Recovery(Box<RecoveryCommand>),
-    /// Like [`Self::WithdrawIssuer`], and tells the audit log that the operator has skipped the waits.
+    /// Like [`Self::WithdrawIssuer`], but the audit log records that the operator has skipped the waits.
     ForceIssuerWithdrawal(IssuerReference),
 }

@@ -110,9 +110,9 @@ impl StatusResponse {
 pub struct Cause {
     /// The kind of danger.
     pub priority: Priority,
-    /// A human-readable description of what is wrong.
+    /// A human-readable description of the fault.
     pub summary: String,
-    /// A human-readable description of what the cause endangers.
+    /// A human-readable description of the risk.
     pub risk: String,
     /// The operator's next step, unless `Summary` contains it.
     pub advice: Option<String>,
@@ -139,7 +139,7 @@ impl Cause {
     }
 }
 
-/// The kind of danger of a cause, most urgent first. `waiting` ends by itself. Later releases may add values.
+/// The kind of danger of a cause, most urgent first. `waiting` needs no action. Later releases may add values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(transform = crate::value::open_enum)]

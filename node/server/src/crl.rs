@@ -31,6 +31,8 @@ use crate::{
 };
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), RECHECK_INTERVAL);
+pub(crate) const SYNC_TASK_NAME: &str = "exchange CRLs with the primary";
+
 /// The number of consecutive failures before one is logged. A few are expected during an election.
 const FAILURES_BEFORE_LOGGING: u32 = 4;
 

@@ -180,7 +180,7 @@ pub enum CaCommand {
         /// Revoke the issuer or root even if certificates under it are still in use
         #[arg(long)]
         force: bool,
-        /// Dry run for --root and --compromised-roots: show what would be removed, what blocks it, and what it cuts off
+        /// Dry run for --root and --compromised-roots: list each root, its blockers, and the hosts that it cuts off
         #[arg(long, conflicts_with_all = ["issuer", "server", "datacenter"])]
         plan: bool,
     },

@@ -502,7 +502,7 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         // An agent does not have all the routes of a server.
         (Some(ErrorReason::UnknownRoute), _) => {
             "the address may belong to an agent, and agents do not serve this API endpoint; pass the address of a \
-             server with --http-addr or CARRACK_HTTP_ADDR"
+             server with --http-addr or CARRACK_HTTP_ADDR. If it is a server, its release is too old for this command"
         }
         (Some(ErrorReason::BootstrapDone), _) => {
             "the management token has already been created: use the existing token"

@@ -47,6 +47,7 @@ async fn status_reports_cluster_and_ca_health() {
         "AppliedIndex",
         "Bundle",
         "Ca",
+        "Causes",
         "ClockReady",
         "ClusterId",
         "CommittedIndex",

@@ -27,6 +27,7 @@ async fn each_field_of_a_peers_report_has_its_code_and_its_position() {
         second_primary: on server peer, second_primary_problem
         promotion_refused: on server peer, refused_promotion_problem
         revocation_lost: on server peer, lost_revocation_problem
+        disk_stalled: on server peer, stalled_disk_problem
         backup_failing: on server peer, backup_problem
         wrapping_key_unavailable: on server peer, wrapping_key_problem
         wrapping_key_exposed: on server peer, exposed_wrapping_key_problem

@@ -157,6 +157,7 @@ fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
         "connection.authorize",
         "crl-subscriber.report",
         "import.plan",
+        "issuer.plan-withdrawal",
         "jwt-svid.issue",
         "party.report",
         "permission.check",

@@ -149,8 +149,14 @@ fn service(identity: &str) -> String {
 
 /// Capitalizes a message, ends it with a full stop, and replaces its unprintable characters.
 fn sentence(message: &str) -> String {
-    let mut text = format!("{}.", multi_line(message).trim_end().trim_end_matches('.'));
-    if let Some(first) = text.get_mut(..1) {
+    let mut text = multi_line(message).trim_end().trim_end_matches('.').to_owned();
+    if !text.ends_with(':') {
+        text.push('.');
+    }
+
+    // The ID of a party, such as `agent/web-1`, is case-sensitive.
+    let starts_with_id = text.split(' ').next().is_some_and(|word| word.contains('/'));
+    if !starts_with_id && let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();
     }
     text

@@ -287,7 +287,7 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     wait::until("the status to list the paused agent", || {
         let status = cluster.any().status(&token)?;
         let problems = status["Problems"].to_string();
-        wait::holds(problems.contains("have not applied trust bundle") && problems.contains(": n2;"), || {
+        wait::holds(problems.contains("have not applied trust bundle") && problems.contains(": n2."), || {
             format!("{problems} {}", status["Bundle"])
         })
     });

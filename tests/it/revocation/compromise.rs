@@ -202,7 +202,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     }
 
     let output = secondary.carrack(&["ca", "revoke", "--server", "2"]).expect_output();
-    assert!(output.contains("The server CA of this datacenter has a new root"), "{output}");
+    assert!(output.contains("The servers' own CA is replaced"), "{output}");
 }
 
 /// CLI processes start too far apart to race reliably, so this test releases HTTP requests from a barrier.

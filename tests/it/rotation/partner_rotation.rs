@@ -135,10 +135,9 @@ fn a_revoked_issuer_names_the_remaining_steps_and_its_rotation_does_not_wait() {
     let root = text(&ca["ActiveRootId"]);
     let issuer = text(&ca["Issuers"][0]["Id"]);
 
-    let step = format!("`carrack ca revoke --root {root} --force`");
     let names_step = |arguments: &[&str]| {
         let output = cluster.carrack(arguments).expect_output();
-        output.contains(&step) && output.contains("without ClientCert")
+        output.contains("carrack ca revoke --compromised-roots") && output.contains("without ClientCert")
     };
     let is_in_status = || [names_step(&["status", "--format", "json"]), names_step(&["ca", "status"])];
 

@@ -88,7 +88,7 @@ fn revoking_a_server_replaces_the_server_ca_root_once() {
 
     cluster.server("c").stop();
     let output = cluster.server("a").carrack(&token, &["ca", "revoke", "--server", "c"]).expect_output();
-    assert!(output.contains("The server CA of this datacenter has a new root"), "{output}");
+    assert!(output.contains("The servers' own CA is replaced"), "{output}");
     let after = wait_until_replaced(&cluster, 2);
     assert_ne!(before, after);
 

@@ -75,8 +75,9 @@ impl<'a> Waits<'a> {
         for (progress, root) in report.roots.iter_mut().zip(self.state.roots().mesh().bundle()) {
             let waits = match root.phase {
                 RootPhase::Prepared => self.for_local_verifiers(&root),
-                RootPhase::Retired if self.is_removed_early(&root) => self.for_leaf_load(&root),
-                RootPhase::Retired | RootPhase::Active => continue,
+                // The primary can remove a root before this datacenter has learned of its compromise.
+                RootPhase::Retired => self.for_leaf_load(&root),
+                RootPhase::Active => continue,
             };
             progress.is_acknowledged = !waits.iter().any(Wait::is_blocking);
         }

@@ -144,7 +144,11 @@ impl<'a> Waits<'a> {
         if !self.is_removed_early(root) {
             return Vec::new();
         }
+        self.of_removal(root)
+    }
 
+    /// Returns the waits for the programs of all datacenters that still present a leaf under a drained root.
+    pub fn of_removal(&self, root: &Root) -> Vec<Wait> {
         let mut waits = self.for_leaf_load(root);
 
         // A secondary applies the deadline itself, and then acknowledges the root.

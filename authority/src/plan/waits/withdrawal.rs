@@ -60,7 +60,7 @@ impl<'a> Waits<'a> {
 
     fn for_issuer_renewals(&self, issuer: &Issuer, since: Timestamp) -> Vec<Wait> {
         let log = self.state.issuance().log();
-        let in_use = log.for_issuer(issuer.id).filter(|record| log.is_in_use(record));
+        let in_use = log.for_issuer(issuer.id).filter(|record| log.is_in_use(record) && !self.predates_join(record));
 
         let mut holders = BTreeSet::new();
         let mut deadline = None;
@@ -80,13 +80,26 @@ impl<'a> Waits<'a> {
         self.list_holders(&holders).into_iter().map(open).collect()
     }
 
-    fn for_issuer_load(&self, issuer: &Issuer, since: Timestamp) -> Vec<Wait> {
-        let groups = self.verifiers_behind(|party| self.awaits(party) && self.may_present(party, &issuer.id));
+    /// A rebuilt host joins under the old name, but cannot renew the leaves from before its join.
+    fn predates_join(&self, record: &IssuanceRecord) -> bool {
+        let HolderId::Agent(name) = &record.issuance.holder.id else { return false };
+        self.state.cluster().agent(name).is_some_and(|agent| record.index < agent.modified.0)
+    }
 
-        let waits =
-            groups.iter().map(|group| self.open(WaitKind::IssuerLoad, Some(issuer.id), self.summarize(group), since));
-        // A party of an older release never confirms its reload, so it would stay listed forever.
-        waits.filter(Wait::is_blocking).collect()
+    fn for_issuer_load(&self, issuer: &Issuer, since: Timestamp) -> Vec<Wait> {
+        let open =
+            |group: &Vec<&PartyRecord>| self.open(WaitKind::IssuerLoad, Some(issuer.id), self.summarize(group), since);
+
+        let possible = self.verifiers_behind(|party| self.awaits(party) && self.may_present(party, &issuer.id));
+        let waits: Vec<Wait> = possible.iter().map(open).collect();
+        if waits.iter().any(Wait::is_blocking) {
+            return waits;
+        }
+
+        // A party of an older release never confirms its reload, so only the certain ones stay listed after the deadline.
+        let parties = self.state.roots().parties();
+        let certain = self.verifiers_behind(|party| parties.presented_issuers(&party.id).any(|id| *id == issuer.id));
+        certain.iter().map(open).filter(|wait| !wait.is_blocking()).collect()
     }
 
     /// A party that does not report its issuers gets the whole time that a reload can take.

@@ -41,6 +41,7 @@ fn a_withdrawal_waits_for_the_renewal_and_then_for_the_reload_until_its_deadline
     renew(&mut state);
     assert_eq!(blockers(&state, 74), [WaitKind::IssuerLoad]);
     assert_eq!(blockers(&state, 75), []);
+    assert_eq!(kinds_in(WaitState::NotBlocking, &state, after(75)), [WaitKind::IssuerLoad]);
 
     present(&mut state, REPLACEMENT);
     assert_eq!(blockers(&state, 0), []);

@@ -503,7 +503,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .audited("issuer.withdraw")
             .writes(Table::Revocations),
         route(&PLAN_ISSUER_WITHDRAWAL, OperatorWrite, service!(issuer_withdrawal::plan))
-            .audited_if_denied("issuer.withdraw")
+            .audited_if_denied("issuer.plan-withdrawal")
             .primary_fallback(),
         route(&LIST_SERVICE_NAMES, NamesRead, dns_names::list),
         route(&READ_DNS_DELEGATION, NamesRead, dns_names::read_delegation).any_namespace(),

@@ -12,7 +12,7 @@ pub struct Problem {
     pub code: ProblemCode,
     /// The details of this occurrence, with the commands that resolve it.
     pub message: String,
-    /// The parties whose condition fully explains the problem. Empty if the problem is a cause of its own.
+    /// The parties whose condition fully explains the problem. Empty if the problem is a separate cause.
     pub subjects: Vec<LocatedParty>,
 }
 
@@ -51,9 +51,10 @@ pub struct ProblemDefinition {
 }
 
 impl ProblemDefinition {
-    /// Returns the remedy with each Markdown link to the manual replaced by its text.
+    /// Returns the remedy for the status itself: without links, and without the sentences that only point elsewhere.
     pub fn plain_remedy(&self) -> String {
-        let mut text = self.remedy.to_owned();
+        let is_pointer = |sentence: &&str| sentence.starts_with("See [") || sentence.starts_with("Follow the ");
+        let mut text: String = self.remedy.split_inclusive(". ").filter(|sentence| !is_pointer(sentence)).collect();
 
         while let Some(middle) = text.find("](") {
             let start = text[..middle].rfind('[');
@@ -63,7 +64,7 @@ impl ProblemDefinition {
             text.replace_range(middle..=middle + length, "");
             text.remove(start);
         }
-        text
+        text.trim_end().into()
     }
 }
 

@@ -421,7 +421,7 @@ pub struct UnattendedEntry {
     pub abandoned: bool,
     /// The agent or server that held the certificate, if it has been removed.
     pub removed_holder: Option<String>,
-    /// The agent or server that holds the certificate, if it is disconnected.
+    /// The agent, server or program that holds the certificate, if it is disconnected.
     pub disconnected_holder: Option<String>,
     /// The datacenter that issued the certificate. Older releases omit this field.
     pub datacenter: Option<String>,

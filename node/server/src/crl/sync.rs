@@ -1,5 +1,6 @@
 //! The task on a secondary's leader that exchanges CRLs and CRL reports with the primary.
 
+use super::SYNC_TASK_NAME;
 use std::{
     sync::{
         Arc,
@@ -42,7 +43,7 @@ pub(super) struct SyncTask {
 
 impl Task for SyncTask {
     fn name(&self) -> &'static str {
-        "exchange CRLs with the primary"
+        SYNC_TASK_NAME
     }
 
     fn scope(&self) -> TaskScope {

@@ -1,4 +1,4 @@
-//! Ends the waits for what programs no longer use. It dismisses the programs and CRL subscribers whose token is deleted
+//! Ends the waits for obsolete programs and certificates. It dismisses the programs and CRL subscribers whose token is deleted
 //! and whose certificates are revoked, and releases the socket certificates that a restarted agent has replaced.
 
 use std::{sync::Arc, time::Duration};

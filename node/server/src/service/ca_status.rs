@@ -35,7 +35,7 @@ use super::compromise::{
     exposure::{self, company_root_warning, revoked_issuer_advice, trusted_removed_datacenters},
     root_removal::gone_holders,
 };
-use super::parties::disconnected_agent_of;
+use super::parties::disconnected_holders;
 use crate::{
     context::ServerContext,
     issuance::service::halt_unknown_reason,
@@ -317,6 +317,7 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
 fn remaining_leaves(state: &State, waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
     let mut remaining = RemainingLeaves::default();
     let mut awaited = BTreeSet::new();
+    let disconnected = disconnected_holders(state);
 
     for (issuance, renewal) in waits.renewals(root) {
         match renewal {
@@ -327,7 +328,8 @@ fn remaining_leaves(state: &State, waits: &Waits<'_>, root: KeyId) -> RemainingL
             renewal => {
                 remaining.unattended_count += 1;
                 if remaining.unattended.len() < UNATTENDED_LISTED_MAX {
-                    remaining.unattended.push(unattended_entry(state, issuance, &renewal));
+                    let holder = disconnected.get(&issuance.serial).copied();
+                    remaining.unattended.push(unattended_entry(state, issuance, &renewal, holder));
                 }
             }
         }
@@ -337,15 +339,20 @@ fn remaining_leaves(state: &State, waits: &Waits<'_>, root: KeyId) -> RemainingL
     remaining
 }
 
-fn unattended_entry(state: &State, leaf: &Issuance, renewal: &Renewal) -> UnattendedEntry {
+fn unattended_entry(
+    state: &State,
+    leaf: &Issuance,
+    renewal: &Renewal,
+    disconnected: Option<&PartyId>,
+) -> UnattendedEntry {
     let removed_holder = match (renewal, &leaf.holder.id) {
         (Renewal::HolderRemoved, HolderId::Agent(node)) => Some(format!("agent {node}")),
         (Renewal::HolderRemoved, HolderId::Server(node)) => Some(format!("server {node}")),
         _ => None,
     };
     let disconnected_holder = match renewal {
-        Renewal::Disconnected(holder) => Some(holder.clone()),
-        _ => disconnected_agent_of(state, leaf),
+        Renewal::Disconnected(holder) => Some(holder),
+        _ => disconnected,
     };
 
     UnattendedEntry {
@@ -356,12 +363,15 @@ fn unattended_entry(state: &State, leaf: &Issuance, renewal: &Renewal) -> Unatte
         abandoned: *renewal == Renewal::Abandoned,
         removed_holder,
         datacenter: state.cluster().identity().map(|own| own.datacenter.to_string()),
-        disconnected_holder: disconnected_holder.as_ref().map(holder_name),
+        disconnected_holder: disconnected_holder.map(holder_name),
     }
 }
 
-/// Formats a holder as `agent NAME` or `server NAME`.
+/// Formats a holder as `agent NAME`, `server NAME` or `program ID`.
 fn holder_name(holder: &PartyId) -> String {
+    if let PartyId::Program(id) = holder {
+        return format!("program {id}");
+    }
     holder.to_string().replacen('/', " ", 1)
 }
 

@@ -130,7 +130,7 @@ pub(crate) fn local_progress(context: &ServerContext, state: &State, id: KeyId) 
         Some("the issuer signs until its replacement is ready")
     } else if state.predates_recovery(issuer) {
         Some("a recovery has lost the records after the backup")
-    } else if open.iter().any(|wait| wait.kind == WaitKind::IssuerLoad) {
+    } else if open.iter().any(|wait| wait.kind == WaitKind::IssuerLoad && wait.is_blocking()) {
         Some("some programs may not have loaded their renewed certificates yet")
     } else {
         None

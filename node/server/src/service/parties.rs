@@ -1,11 +1,14 @@
 //! Accepts the reports of programs without an agent, and dismisses parties.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use carrack_authority::{
     Command, State,
-    id::KeyId,
-    issuance::{Grant, HolderId, Issuance, IssuanceRecord},
+    id::{KeyId, Serial},
+    issuance::{Grant, HolderId, IssuanceRecord},
     levels::{GONE_HOSTS, LOADED_TRUST},
     revocation::crl::subscriber::SubscriberId,
     roots::party::{
@@ -24,6 +27,8 @@ use crate::{agent_feed::party_reports, context::ServerContext};
 
 /// Maximum number of parties that the response to a dismissal names.
 const LISTED_MAX: usize = 1000;
+/// Maximum number of disconnected parties whose certificates are searched for one status.
+const SEARCHED_MAX: usize = 256;
 
 /// Accepts the report of a program of `service`, whose certificate expires at `expires_at`.
 pub fn report_program(
@@ -147,7 +152,7 @@ async fn dismiss_gone(
 }
 
 /// Returns the certificates that count as in use on behalf of an agent or a program.
-pub(crate) fn leaves_in_use<'a>(state: &'a State, id: &PartyId) -> Vec<&'a IssuanceRecord> {
+fn leaves_in_use<'a>(state: &'a State, id: &PartyId) -> Vec<&'a IssuanceRecord> {
     let log = state.issuance().log();
 
     let mut leaves = match id {
@@ -159,12 +164,22 @@ pub(crate) fn leaves_in_use<'a>(state: &'a State, id: &PartyId) -> Vec<&'a Issua
     leaves
 }
 
-/// Returns the agent that holds a certificate, if it is disconnected. Unlike a renewal's wait, this has no grace period.
-pub(crate) fn disconnected_agent_of(state: &State, leaf: &Issuance) -> Option<PartyId> {
-    let HolderId::Agent(name) = &leaf.holder.id else { return None };
-    let agent = state.roots().parties().find(&PartyId::Agent(name.clone()))?;
+/// Returns the certificates in use of the disconnected agents and programs, each with its party.
+pub(crate) fn leaves_of_disconnected(state: &State) -> impl Iterator<Item = (&PartyId, &IssuanceRecord)> {
+    let parties = state.roots().parties();
+    let disconnected = parties.all().filter(|party| party.disconnected_for(state.now()).is_some());
+    let hosts = disconnected.map(|party| &party.id).filter(|id| id.is_workload_host() && !parties.is_gone(id));
 
-    agent.disconnected_for(state.now()).is_some().then(|| agent.id.clone())
+    hosts.take(SEARCHED_MAX).flat_map(|id| leaves_in_use(state, id).into_iter().map(move |record| (id, record)))
+}
+
+/// Maps the serial number of each certificate of a disconnected party to that party. The search is expensive, so the
+/// result is empty outside an incident.
+pub(crate) fn disconnected_holders(state: &State) -> BTreeMap<Serial, &PartyId> {
+    if state.exposed_roots().is_empty() {
+        return BTreeMap::new();
+    }
+    leaves_of_disconnected(state).map(|(id, record)| (record.issuance.serial, id)).collect()
 }
 
 /// The issuance log does not name a program without an agent. Its default slot has the same host and directory as its

@@ -34,6 +34,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(300);
 
 /// The command that removes the exposed roots without cutting off a program, formatted for a message.
 pub(crate) const REVOKE_ALL: &str = "`carrack ca revoke --compromised-roots`";
+pub(super) const ROTATE_ADVICE: &str = "Rotate the root with `carrack ca rotate --watch`";
 
 /// A root in the trust bundle that is compromised or tainted, or leads to a revoked root.
 #[derive(Clone, Debug)]
@@ -178,7 +179,7 @@ pub(crate) fn replacement_advice(state: &State, root: &Root) -> String {
                 new key, for example with `carrack ca csr` and `carrack ca import`"
             .into();
     }
-    "Rotate the root with `carrack ca rotate --watch`".into()
+    ROTATE_ADVICE.into()
 }
 
 /// Returns whether a rotation is running that will activate its root without an operator's action.

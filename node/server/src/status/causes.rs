@@ -1,6 +1,6 @@
 //! Groups the problems by cause, for `carrack status`, `carrack ca status` and the web UI.
 //!
-//! A problem joins another entry only if that entry explains all of it. Any other problem is an entry of its own, so
+//! A problem joins another entry only if that entry explains all of it. Any other problem is a separate entry, so
 //! the grouping never hides a cause.
 
 mod hosts;
@@ -88,7 +88,7 @@ fn add_unreachable(groups: &mut Vec<Group>, problem: Problem) {
     groups.push(Group { explains: problem.subjects.clone(), ..own_group(problem) });
 }
 
-/// Adds a problem to the groups that explain it, or else as a cause of its own.
+/// Adds a problem to the groups that explain it, or else as a separate cause.
 fn add(groups: &mut Vec<Group>, problem: Problem) {
     let is_explained = |subject: &LocatedParty| groups.iter().any(|group| group.explains.contains(subject));
     if problem.subjects.is_empty() || !problem.subjects.iter().all(is_explained) {
@@ -114,12 +114,13 @@ fn own_group(problem: Problem) -> Group {
     let definition = problem.code.definition();
     // A task's error is the only advice that applies to it.
     let has_advice = problem.message.contains("`carrack ") || problem.code == Code::TaskFailing;
+    let remedy = definition.plain_remedy();
 
     let cause = Cause {
         priority: priority(problem.code),
         summary: problem.message.clone(),
         risk: definition.summary.into(),
-        advice: (!has_advice).then(|| definition.plain_remedy()),
+        advice: (!has_advice && !remedy.is_empty()).then_some(remedy),
         ..Cause::default()
     };
     Group::new(cause, vec![problem])

@@ -23,14 +23,12 @@ use carrack_proto::{
 };
 
 use super::problems::overdue_agents;
-use crate::{context::ServerContext, service::parties::leaves_in_use};
+use crate::{context::ServerContext, service::parties::leaves_of_disconnected};
 
 /// Maximum number of parties that are listed for one datacenter.
 pub(super) const LISTED_MAX: usize = 16;
-/// Maximum number of disconnected parties whose certificates are searched for one status.
-const SEARCHED_MAX: usize = 256;
 /// A party that delays a step for less than this is normal. Reload hooks run at most every 10 s.
-const DELAY_TOLERANCE: Duration = Duration::from_secs(10);
+pub(super) const DELAY_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// A consequence of a party's delay, most serious first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -193,13 +191,9 @@ fn absent_holders_of_exposed_roots(context: &ServerContext, state: &State, prese
     let is_exposed = |root: &KeyId| exposed.iter().any(|exposed| exposed.material.id == *root);
     let is_under_exposed_root =
         |issuer: &KeyId| state.issuance().issuer(issuer).is_some_and(|issuer| is_exposed(&issuer.root));
-    let holds_root =
-        |id: &PartyId| leaves_in_use(state, id).iter().any(|record| is_under_exposed_root(&record.issuance.issuer));
 
-    let parties = state.roots().parties();
-    let disconnected = parties.all().filter(|party| party.disconnected_for(context.now()).is_some());
-    let candidates = disconnected.map(|party| &party.id).filter(|id| id.is_workload_host() && !parties.is_gone(id));
-    let mut holders: BTreeSet<PartyId> = candidates.take(SEARCHED_MAX).filter(|id| holds_root(id)).cloned().collect();
+    let held = leaves_of_disconnected(state).filter(|(_, record)| is_under_exposed_root(&record.issuance.issuer));
+    let mut holders: BTreeSet<PartyId> = held.map(|(id, _)| id.clone()).collect();
 
     // A removed agent has no record, so only its certificates name it.
     let waits = Waits::new(state, context.now(), presence);

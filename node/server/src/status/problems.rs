@@ -148,7 +148,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
         .into_iter()
         .filter(|(task, _)| *task != ROTATE || state.cluster().primary().is_some());
     problems.extend(Code::TaskFailing.each(errors.map(|(task, text)| format!("{task}: {text}"))));
-    problems.extend(Code::TaskFailing.each(join_secret_problems_of_secondaries(context, state)));
+    problems.extend(problems_of_secondaries(context, state));
 
     problems.iter_mut().for_each(|problem| append_pod_names(state, &mut problem.message));
     problems
@@ -167,13 +167,18 @@ fn stalled_rotation(context: &ServerContext, state: &State) -> Option<Problem> {
     Some(problem.about(waits.into_iter().flat_map(|wait| wait.parties.owners)))
 }
 
-/// A revocation in the primary disables a secondary's join secret, so the primary must show that.
-fn join_secret_problems_of_secondaries(context: &ServerContext, state: &State) -> Vec<String> {
-    let problems = state.federation().datacenters().filter_map(|other| {
-        let problem = context.status.reports.current(other, context.now())?.join_secret_problem?;
-        Some(format!("in datacenter {}, {problem}", other.name))
-    });
-    problems.collect()
+/// A revocation in the primary disables a secondary's join secret, and does not reach a server whose disk hangs.
+fn problems_of_secondaries(context: &ServerContext, state: &State) -> Vec<Problem> {
+    let mut problems = Vec::new();
+
+    for other in state.federation().datacenters() {
+        let Some(report) = context.status.reports.current(other, context.now()) else { continue };
+        let locate = |problem| format!("in datacenter {}, {problem}", other.name);
+
+        problems.extend(Code::TaskFailing.each(report.join_secret_problem.map(locate)));
+        problems.extend(Code::DiskStalled.each(report.stalled_disk_problem.map(locate)));
+    }
+    problems
 }
 
 fn unlisted_members(members: &[Name]) -> Option<String> {

@@ -124,6 +124,10 @@ impl Reports {
         self.peers.lock().get(&node)?.1.rotation_error.clone()
     }
 
+    fn stalled_disk_of(&self, node: NodeId) -> Option<String> {
+        self.peers.lock().get(&node)?.1.stalled_disk_problem.clone()
+    }
+
     /// Returns the members that servers with empty disks would not find before they form a second CA.
     pub fn unlisted_members(&self) -> Vec<Name> {
         self.unlisted_members.lock().clone()
@@ -285,8 +289,21 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         report.switchover_target = causes::target_in_progress(state, context.now()).map(Name::to_string);
     } else {
         report.join_secret_problem = context.status.task_errors.error_for(join_secret::TASK_NAME);
+        report.stalled_disk_problem = first_stalled_disk(context, state);
     }
     report
+}
+
+/// Describes the first server of this datacenter whose write to its Raft log hangs.
+fn first_stalled_disk(context: &ServerContext, state: &State) -> Option<String> {
+    state.cluster().members().find_map(|member| {
+        let problem = if member.node == context.identity.node {
+            readiness::stalled_disk_problem(context)
+        } else {
+            context.status.reports.stalled_disk_of(member.node)
+        };
+        Some(format!("on server {}, {}", member.name, problem?))
+    })
 }
 
 pub(crate) fn shorten(text: &str) -> String {
@@ -324,6 +341,7 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
         &mut report.lost_changes,
         &mut report.lost_withdrawals,
         &mut report.join_secret_problem,
+        &mut report.stalled_disk_problem,
     ] {
         *problem = problem.as_deref().map(shorten);
     }

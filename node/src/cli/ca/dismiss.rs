@@ -1,10 +1,9 @@
 //! `carrack ca dismiss`: stops `carrack status` from reporting a warning or a party.
 
-use carrack_authority::text::error_text::counted;
+use carrack_authority::{spiffe::Name, text::error_text::counted};
 use carrack_client::{
-    Response,
     backup::LostChanges,
-    ca::{DismissalRequest, PartyDismissalRequest, PartyDismissalResponse},
+    ca::{DismissalRequest, PartyDismissalRequest},
     endpoints,
 };
 use clap::{ArgGroup, Args};
@@ -16,6 +15,8 @@ use crate::cli::{
     error::CliError,
     output::{Format, Output, visible},
 };
+
+const SELECT_DATACENTER: &str = "select the party's datacenter with --dc";
 
 #[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("what")
@@ -134,11 +135,8 @@ impl DismissArguments {
             gone: self.gone,
             plan: self.plan,
         };
-        let response = if self.gone {
-            dismiss_gone(&body, client, output).await?
-        } else {
-            client.send(endpoints::DISMISS_PARTIES.with_body(&body)).await?
-        };
+        let client = if self.gone { &locate_gone_hosts(&body, client, output).await? } else { client };
+        let response = client.send(endpoints::DISMISS_PARTIES.with_body(&body)).await?;
 
         if output.format() == Format::Json {
             return output.json(&response);
@@ -165,7 +163,8 @@ impl DismissArguments {
             );
         };
         output.line(&format!(
-            "Nothing waits for a gone party, unless it reconnects. The dismissal ends the use of {}, and revokes nothing.",
+            "Nothing waits for a destroyed host or for its {}, unless it reconnects. They are not revoked, and stay \
+             valid while their root is trusted.",
             counted(certificates, "certificate")
         ))?;
 
@@ -176,56 +175,58 @@ impl DismissArguments {
     }
 }
 
-/// Dismisses destroyed hosts in the datacenter that has them.
-async fn dismiss_gone(
+/// Returns a client for the datacenter that has the destroyed hosts.
+async fn locate_gone_hosts(
     body: &PartyDismissalRequest,
     client: &Client,
     output: &mut Output<'_>,
-) -> Result<Response<PartyDismissalResponse>, CliError> {
-    // An older server ignores `Gone`, and would perform an ordinary dismissal. Its plan reveals that.
+) -> Result<Client, CliError> {
     let plan = PartyDismissalRequest { plan: true, ..body.clone() };
     let send_plan = async |datacenter: Option<&str>| {
         client.send(endpoints::DISMISS_PARTIES.with_body(&plan).optional("dc", datacenter)).await
     };
 
-    let (datacenter, planned) = match send_plan(None).await {
-        Err(unknown @ CliError::Refused { status: 404, .. }) if !client.has_datacenter() => {
-            let mut found = Vec::new();
-            for name in searchable_datacenters(client).await? {
-                match send_plan(Some(&name)).await {
-                    Err(CliError::Refused { status: 404, .. }) => {}
-                    result => found.push((name, result)),
-                }
-            }
-
-            // A datacenter that does not respond may have a party with the same name.
-            if found.len() > 1 {
-                let names = Vec::from_iter(found.iter().map(|(name, _)| visible(name)));
-                let what = format!("the party may belong to any of the datacenters {}", names.join(", "));
-                return Err(CliError::usage(what, "select its datacenter with --dc"));
-            }
-
-            let (name, result) = found.pop().ok_or(unknown)?;
-            output.note(&format!("using datacenter {name}, because this one has no such party"));
-            (Some(name), result?)
-        }
-        result => (None, result?),
+    let unknown = match send_plan(None).await {
+        Err(unknown @ CliError::Refused { status: 404, .. }) if !client.has_datacenter() => unknown,
+        result => return result.map(|_| client.clone()).map_err(explain_older_release),
     };
 
-    if planned.gone_certificates.is_none() {
-        return Err(CliError::usage(
-            "the server's release does not support --gone",
-            "upgrade the servers, or omit --gone",
-        ));
+    let mut found = Vec::new();
+    for name in searchable_datacenters(client).await? {
+        match send_plan(Some(&name)).await {
+            Err(CliError::Refused { status: 404, .. }) => {}
+            result => found.push((name, result)),
+        }
     }
-    if body.plan {
-        return Ok(planned);
+
+    // A datacenter that does not respond may have a party with the same name.
+    if found.len() > 1 {
+        let names = Vec::from_iter(found.iter().map(|(name, _)| visible(name)));
+        let what = format!("the party may belong to any of the datacenters {}", names.join(", "));
+        return Err(CliError::usage(what, SELECT_DATACENTER));
     }
-    client.send(endpoints::DISMISS_PARTIES.with_body(body).optional("dc", datacenter)).await
+
+    let (name, result) = found.pop().ok_or(unknown)?;
+    output.note(&format!("this datacenter has no such party, so the request goes to datacenter {}", visible(&name)));
+    result.map_err(explain_older_release)?;
+
+    let name =
+        Name::parse("datacenter", &name).map_err(|error| CliError::usage(error.to_string(), SELECT_DATACENTER))?;
+    Ok(client.clone().in_datacenter(Some(name)))
+}
+
+fn explain_older_release(error: CliError) -> CliError {
+    match error {
+        CliError::Refused { status: 400, text, .. } if text.contains("unknown field `Gone`") => CliError::usage(
+            "the servers of the party's datacenter run a release without --gone",
+            "upgrade them, or omit --gone",
+        ),
+        other => other,
+    }
 }
 
 /// Returns the other datacenters that may receive a request that the operator has not addressed to them. A secondary
-/// would send another secondary the token's secret, so it asks only the primary.
+/// would send another secondary the token's secret, so it queries only the primary.
 async fn searchable_datacenters(client: &Client) -> Result<Vec<String>, CliError> {
     let federation = client.send(endpoints::READ_FEDERATION.request()).await?.value;
 

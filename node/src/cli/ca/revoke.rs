@@ -196,10 +196,7 @@ pub(super) async fn revoke_server(
     confirmation.print(output)?;
 
     match &ca_rotation {
-        Some(Ok(_)) => output.line(
-            "The server CA has a new root. The stolen key can still impersonate servers to clients that trust the old \
-             one, so replace their copies of server-ca.pem, and delete unused join tokens (`carrack token list`).",
-        )?,
+        Some(Ok(_)) => print_server_ca_steps(client, output).await?,
         Some(Err(error)) => output.line(&format!(
             "Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"
         ))?,
@@ -221,8 +218,8 @@ pub(super) async fn revoke_server(
             };
 
             output.line(&format!(
-                "Rotation {id} moves to a new root {exposure}. It is not cross-signed, so TLS peers without an agent \
-                 must fetch the trust bundle."
+                "Rotation {id} moves the workloads to a new root {exposure}. It is not cross-signed, so TLS peers without an agent \
+                 must fetch the trust bundle (`carrack ca roots --pem`)."
             ))?;
             print_rotation_blockers(id, client, output).await
         }
@@ -258,6 +255,20 @@ pub(super) async fn revoke_server(
     ca_rotation.transpose().map(drop)
 }
 
+async fn print_server_ca_steps(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    output.line(
+        "The servers' own CA is replaced. Its stolen key can still impersonate them to an HTTPS client with an old copy \
+         of server-ca.pem, so copy that file again from a server's data directory. Agents need no action.",
+    )?;
+
+    // If the list cannot be read, the operator must check it.
+    let tokens = client.send(endpoints::LIST_UNUSED_TOKENS.request()).await;
+    if tokens.is_ok_and(|tokens| tokens.is_empty()) {
+        return Ok(());
+    }
+    output.line("Unused join tokens still trust the old key, so delete them: see `carrack token list`.")
+}
+
 /// Prints what blocks the new rotation and the consequences of skipping the wait.
 /// After a server is compromised, the operator must be able to decide immediately.
 async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -272,7 +283,7 @@ async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'
         }
     };
 
-    // An emergency stops waiting for agents and CRL subscribers by itself, and the causes name them.
+    // An emergency stops waiting for agents and CRL subscribers automatically, and the causes name them.
     let waits = rotation.typed_waits();
     if waits.iter().all(|wait| matches!(wait.kind, WaitKind::Agents | WaitKind::Crls)) {
         return Ok(());

@@ -100,13 +100,13 @@ async fn revoke_when_unused(
         result.roots = removed.chain(result.roots).collect();
 
         let limit = if result.waiting { WAIT_MAX } else { WAIT_MIN };
-        let Some(blocked) = result.roots.iter().find(|root| root.blocker.is_some()) else { return Ok(result) };
+        let Some(blocker) = result.roots.iter().find_map(|root| root.blocker.as_ref()) else { return Ok(result) };
         if started.elapsed() >= limit {
             return Ok(result);
         }
 
         if is_first {
-            output.note(&format!("waiting. {}", describe(blocked, "")));
+            output.note(&format!("a root cannot be removed yet: {}", visible(blocker)));
         }
         earlier = result.roots;
         sleep(POLL_INTERVAL).await;

@@ -100,9 +100,10 @@ pub(crate) fn wait_lines(status: &CaStatus, is_wide: bool) -> Vec<String> {
     status.other_waits().filter(|wait| !is_action(wait) && !is_cause(wait)).map(wait_line).collect()
 }
 
-/// Returns whether a cause already describes a party, or the agent of a CRL subscriber. A holder is `agent NAME`.
+/// Returns whether a cause already describes a party, or the agent of a CRL subscriber. A holder is `agent NAME` or
+/// `program ID`.
 fn has_cause(status: &CaStatus, party: &str) -> bool {
-    let party = party.replacen("agent ", "agent/", 1);
+    let party = party.trim_start_matches("program ").replacen("agent ", "agent/", 1);
     let is_same =
         |id: &String| party.strip_prefix(id).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', ' ']));
 
@@ -126,8 +127,7 @@ pub(super) fn without_reported_holders(status: &CaStatus, root: &CaRoot) -> CaRo
 fn wait_line(wait: &OpenWait) -> String {
     let label = if wait.state == OpenWaitState::NotBlocking { "not waiting" } else { "waiting" };
     // A message that has its own command must not get a second, conflicting one.
-    let command =
-        wait.command.as_ref().filter(|command| !wait.message.contains(*command) && !wait.message.contains("--gone"));
+    let command = wait.command.as_ref().filter(|_| !wait.message.contains("`carrack "));
     let command = command.map(|command| format!(" (to end this: `{}`)", visible(command))).unwrap_or_default();
 
     format!("  {label}: {}{command}", visible(&wait.message))
@@ -512,8 +512,8 @@ fn suggested_commands(rotation: &RotationEntry) -> Vec<String> {
     }
     if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
         lines.push(
-            "  to continue without waiting: `carrack ca rotate --force-activate`; otherwise the rotation continues \
-             when everything above has the new root"
+            "  the rotation continues when everything above has the new root. As a last resort, to continue without \
+             waiting: `carrack ca rotate --force-activate`"
                 .to_owned(),
         );
         lines.extend(rotation.cut_off_if_forced.iter().map(|party| format!("    if forced: {}", visible(party))));

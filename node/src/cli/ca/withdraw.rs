@@ -11,6 +11,7 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use super::confirmation::{Change, Confirmation};
+use super::rotation::required_actions;
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -44,7 +45,7 @@ impl WithdrawArguments {
 
         let response = self.wait_for_renewals(client, output).await?;
         if !response.withdrawn {
-            return Self::report_timeout(&response, output);
+            return Self::report_timeout(&response, client, output).await;
         }
 
         let confirmation = Confirmation::wait(Change::IssuerWithdrawal, client).await;
@@ -54,6 +55,7 @@ impl WithdrawArguments {
 
         print_certificates("Now rejected", &response, output)?;
         print_gone_holders(&response, output)?;
+        response.waits.iter().filter(|_| !self.force).for_each(|wait| output.note(&visible(wait)));
         if let Some(reason) = &response.unknown_reason {
             output.note(&format!("unlisted certificates may have been in use: {}", visible(reason)));
         }
@@ -113,15 +115,21 @@ impl WithdrawArguments {
         }
     }
 
-    fn report_timeout(response: &IssuerWithdrawalResponse, output: &mut Output<'_>) -> Result<(), CliError> {
-        match output.format() {
-            Format::Json => output.json(response)?,
-            Format::Table => print_certificates("In use", response, output)?,
+    async fn report_timeout(
+        response: &IssuerWithdrawalResponse,
+        client: &Client,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
+        if output.format() == Format::Json {
+            output.json(response)?;
+        } else {
+            print_certificates("In use", response, output)?;
+            required_actions(client).await.iter().try_for_each(|line| output.line(line))?;
         }
 
         let text = format!(
-            "the withdrawal is not complete: {}. Run this command again to wait longer. As a last resort, --force has \
-             the issuer's certificates rejected now",
+            "the withdrawal is not complete: {}. Run this command again to wait longer. Revoke a certificate that no \
+             program uses with `carrack leaf revoke SERIAL`. As a last resort, --force has the issuer's certificates rejected now",
             describe_progress(response)
         );
         Err(CliError::Pending { text })

@@ -129,7 +129,7 @@ fn print_overview(status: &StatusResponse, form: Form, output: &mut Output<'_>) 
         (false, true)
             if status.problem_details.iter().any(|problem| problem.code == ProblemCode::DiskStalled.as_str()) =>
         {
-            "stopped on a server whose disk hangs"
+            "on, except on a server whose disk hangs"
         }
         (false, true) => "on",
         (false, false) => "not started: the CA is not initialized yet",

@@ -14,7 +14,7 @@ use super::datacenters::{self, Datacenter};
 use crate::{api::Failure, visit::Visit};
 
 /// The problems with which a server issues no certificates.
-const STOPS_ISSUING: [ProblemCode; 9] = [
+const STOPS_ISSUING: [ProblemCode; 8] = [
     ProblemCode::NoLeader,
     ProblemCode::NotInitialized,
     ProblemCode::NoIssuer,
@@ -22,7 +22,6 @@ const STOPS_ISSUING: [ProblemCode; 9] = [
     ProblemCode::HaltUnknown,
     ProblemCode::NotYetValid,
     ProblemCode::DiskFull,
-    ProblemCode::DiskStalled,
     ProblemCode::PrimarySuperseded,
 ];
 
@@ -65,24 +64,32 @@ fn causes(datacenter: &Datacenter) -> Vec<Cause> {
     causes
 }
 
-/// Returns the causes of all datacenters, most urgent first. A host that several datacenters report is listed once.
+/// Returns the causes of all datacenters, most urgent first. A cause that several of them report is listed once.
 fn problems(datacenters: &[Datacenter]) -> Vec<Value> {
     let mut listed: Vec<(&Datacenter, Cause)> = Vec::new();
 
     for datacenter in datacenters {
         for cause in causes(datacenter) {
-            let is_same_host = |known: &Cause| {
-                !cause.parties.is_empty() && known.parties == cause.parties && known.command == cause.command
-            };
-            if !listed.iter().any(|(_, known)| is_same_host(known)) {
+            if !listed.iter().any(|(_, known)| is_same_cause(known, &cause)) {
                 listed.push((datacenter, cause));
             }
         }
     }
 
     listed.sort_by_key(|(_, cause)| cause.priority);
-    let describe = |(datacenter, cause): &(&Datacenter, Cause)| json!({ "datacenter": datacenter.name, "codes": cause.codes(), "cause": cause });
+    let describe = |(datacenter, cause): &(&Datacenter, Cause)| {
+        let codes = cause.codes();
+        json!({ "datacenter": datacenter.name, "codes": codes, "cause": cause })
+    };
     listed.iter().map(describe).collect()
+}
+
+/// A command names its datacenter, unless it applies to the whole federation. So does the summary of a host.
+fn is_same_cause(first: &Cause, second: &Cause) -> bool {
+    if first.command.is_some() {
+        return first.command == second.command;
+    }
+    !first.parties.is_empty() && first.summary == second.summary
 }
 
 /// Returns the counts per minute. Each server knows only its own denials, so they are added up.

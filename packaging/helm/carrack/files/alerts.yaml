@@ -58,6 +58,14 @@ groups:
         annotations:
           summary: "Too few servers have free disk space, so new certificates and other records are rejected."
           runbook_url: docs/operations/troubleshooting.md#disk_full
+      - alert: CarrackDiskStalled
+        expr: max without (instance, pod) (carrack_problems{code="disk_stalled"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "A server's writes to its data directory hang, so it applies no changes and issues no certificates."
+          runbook_url: docs/operations/troubleshooting.md#disk_stalled
       - alert: CarrackPrimarySuperseded
         expr: max without (instance, pod) (carrack_problems{code="primary_superseded"}) > 0
         for: 0s
@@ -560,7 +568,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "An agent, a program or the workloads of a former primary still trust a revoked root, or have missed a revocation."
+          summary: "An agent, a program or the workloads of a former primary still trust a revoked root, or have missed a revocation or a withdrawal."
           runbook_url: docs/operations/troubleshooting.md#party_accepts_revoked
       - alert: CarrackPartyRejectsValid
         expr: max without (instance, pod) (carrack_problems{code="party_rejects_valid"}) > 0
@@ -568,7 +576,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "An agent, a program or the workloads of a former primary lack a new root, and reject its certificates."
+          summary: "An agent, a program or the workloads of a former primary lack a new root, or present a certificate of a withdrawn issuer."
           runbook_url: docs/operations/troubleshooting.md#party_rejects_valid
       - alert: CarrackJwtKeyUnpublished
         expr: max without (instance, pod) (carrack_problems{code="jwt_key_unpublished"}) > 0

@@ -153,7 +153,7 @@ fn a_revoked_root_is_reported_until_the_meshes_have_restarted() {
 
     meshes.renew_istio(&meshes.trust_domain()).expect("the Istio proxy failed to renew its certificate");
     let confirmed = run(cluster, &["ca", "confirm-mesh", "linkerd", "--anchors", &both_roots]);
-    assert!(confirmed.contains("Linkerd proxies still accept") && !confirmed.contains("Istio"), "{confirmed}");
+    assert!(confirmed.contains("Linkerd proxies still accept") && !confirmed.contains("Istio proxy "), "{confirmed}");
     assert_eq!(cluster.carrack(&["status", "--quiet"]).code, Some(3));
 
     wait::until("a restarted pod", || meshes.certify(&meshes.trust_domain(), &anchors(cluster)));

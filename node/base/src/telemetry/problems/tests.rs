@@ -160,6 +160,6 @@ fn a_plain_remedy_keeps_the_text_of_its_links() {
     let remedy = "Start it, or [replace it](a.md#b). See [c](d).";
     let definition = ProblemDefinition { remedy, ..ProblemCode::NoLeader.definition() };
 
-    assert_eq!(definition.plain_remedy(), "Start it, or replace it. See c.");
+    assert_eq!(definition.plain_remedy(), "Start it, or replace it.");
     assert!(ProblemCode::ALL.iter().all(|code| !code.definition().plain_remedy().contains("](")));
 }

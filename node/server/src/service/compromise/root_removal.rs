@@ -107,7 +107,7 @@ fn find_blocker(context: &ServerContext, state: &State, root: &Root, is_forced: 
 
     // As in the leader's own removal, the programs get a short time to load their renewed certificates.
     let now = context.now();
-    let reloads = Waits::new(state, now, &context.wait_presence()).of_early_removal(root);
+    let reloads = Waits::new(state, now, &context.wait_presence()).of_removal(root);
     reloads.into_iter().find(Wait::is_blocking).map(|wait| describe(&wait, now))
 }
 

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{State, levels::GONE_HOSTS, roots::party::PartyId, spiffe::Name, time::format_short_duration};
+use carrack_authority::{
+    State, access::acl::AccessorId, levels::GONE_HOSTS, roots::party::PartyId, spiffe::Name,
+    time::format_short_duration,
+};
 use carrack_base::telemetry::problems::Problem;
 use carrack_client::status::{Cause, Priority};
 
@@ -15,6 +18,9 @@ use crate::{
 /// The effects on procedures of the primary, which the primary shows even if they raise no problem there.
 const SHARED_EFFECTS: [Effect; 4] =
     [Effect::HoldsExposedRoot, Effect::DelaysIssuer, Effect::DelaysWithdrawal, Effect::DelaysRotation];
+
+/// A host that has just reconnected is behind for a few seconds.
+const MAY_BE_RELOADING: &str = "It may still be reloading. If this lasts";
 
 pub(super) fn groups(
     context: &ServerContext,
@@ -149,32 +155,51 @@ fn advise(
     // Any token with `service:write` can send a false report that raises a problem.
     let is_harmed = effects.contains(&Effect::AcceptsRevoked) || effects.contains(&Effect::FailsHandshakes);
     let reporter = host.iter().find_map(|lagging| lagging.reporter).filter(|_| is_harmed);
-    let delete_token = |accessor| format!("carrack acl token delete {accessor} --dc {datacenter}");
 
     let restore = match (host[0].connection, reporter) {
-        (Connection::Connected, Some(accessor)) => {
-            let advice = format!(
-                "Check the program's reload hook and log. The token {accessor} sent its report. Only if that report is \
-                 false, run:"
-            );
-            return (advice, Some(format!("{} && {dismiss} --dc {datacenter}", delete_token(accessor))));
-        }
+        (Connection::Connected, Some(accessor)) => return advise_on_report(state, accessor, &dismiss, datacenter),
         (Connection::Connected, None) => {
-            return ("Check that its process responds, and read its log for a failing reload hook.".into(), None);
+            return (format!("{MAY_BE_RELOADING}, check that its process responds, and read its log."), None);
         }
         (Connection::Removed, _) => "Join it again.".to_owned(),
         (Connection::DisconnectedFor(_), None) => "Start or reconnect it.".to_owned(),
-        (Connection::DisconnectedFor(_), Some(accessor)) => format!(
-            "Start or reconnect it. The token {accessor} sent its report, and `{}` stops false ones.",
-            delete_token(accessor)
-        ),
+        (Connection::DisconnectedFor(_), Some(accessor)) => {
+            format!("Start or reconnect it. The token {accessor} sent its last report.")
+        }
     };
 
     // Another datacenter reports its parties only from the feature level that has `--gone`.
     let supports_gone = state.cluster().supports(GONE_HOSTS) || !state.cluster().is_own_datacenter(datacenter);
-    let gone = if supports_gone { " --gone" } else { "" };
+    if !supports_gone {
+        return (
+            format!("{restore} Only if its programs no longer run:"),
+            Some(format!("{dismiss} --dc {datacenter}")),
+        );
+    }
 
-    (format!("{restore} Only if its host is destroyed, run:"), Some(format!("{dismiss}{gone} --dc {datacenter}")))
+    // An ordinary dismissal ends every wait except those for the host's certificates.
+    let holds_certificates = effects.contains(&Effect::HoldsExposedRoot) || effects.contains(&Effect::DelaysWithdrawal);
+    let alternative = if holds_certificates { "" } else { " (omit --gone if it is only switched off)" };
+
+    (
+        format!("{restore} Only if its host is destroyed, run{alternative}:"),
+        Some(format!("{dismiss} --gone --dc {datacenter}")),
+    )
+}
+
+/// Advises on a connected program, whose next report would undo a dismissal.
+fn advise_on_report(state: &State, reporter: AccessorId, dismiss: &str, datacenter: &Name) -> (String, Option<String>) {
+    let advice =
+        format!("{MAY_BE_RELOADING}, check its reload hook and its log. The token {reporter} sent its report.");
+
+    // Deleting an operator's token could lock the operator out.
+    let token = state.access().acl().token(reporter, state.now());
+    if token.is_some_and(|token| state.is_operator(token)) {
+        return (advice, None);
+    }
+
+    let command = format!("carrack acl token delete {reporter} --dc {datacenter} && {dismiss} --dc {datacenter}");
+    (format!("{advice} Only if that report is false, lock out all users of the token:"), Some(command))
 }
 
 fn describe_unlisted(datacenter: &Name) -> Group {

@@ -17,7 +17,7 @@ use carrack_client::status::{Cause, Priority};
 use super::Group;
 use crate::{
     context::ServerContext,
-    service::parties::disconnected_agent_of,
+    service::parties::disconnected_holders,
     status::{
         alerts,
         lagging_parties::{Effect, LaggingParties},
@@ -50,7 +50,7 @@ pub(super) fn group(
 
     let cause = Cause {
         priority: Priority::Security,
-        summary: summarize(&roots),
+        summary: summarize(state, &roots),
         risk,
         advice: Some(advice),
         command,
@@ -69,10 +69,14 @@ fn exposed_roots(context: &ServerContext, state: &State) -> Vec<Arc<Root>> {
     roots
 }
 
-fn summarize(roots: &[Arc<Root>]) -> String {
+fn summarize(state: &State, roots: &[Arc<Root>]) -> String {
     let is_active = roots.iter().any(|root| root.phase == RootPhase::Active);
+    let is_cross_signer = |root: &Root| state.roots().revoked_root_behind(state.cluster(), &root.material.id).is_some();
 
     match roots {
+        [only] if is_cross_signer(only) => {
+            format!("root {} is in the trust bundle, and has cross-signed a revoked root", only.material.id)
+        }
         [only] if is_active => format!("the compromised root {} is still active", only.material.id),
         [only] => format!("the compromised root {} is still in the trust bundle", only.material.id),
         _ if is_active => format!("{} compromised roots are in the trust bundle, and one is still active", roots.len()),
@@ -95,11 +99,10 @@ fn advise(
             return (advice.into(), Some(format!("carrack status --dc {primary}")));
         }
 
-        if unretired.phase == RootPhase::Active && alerts::is_replacement_unattended(context, state) {
-            advice.push("A rotation is replacing the active root.".to_owned());
-        } else {
-            advice.push(format!("{}.", alerts::replacement_advice(state, unretired)));
+        if unretired.phase != RootPhase::Active || !alerts::is_replacement_unattended(context, state) {
+            return advise_on_replacement(state, unretired);
         }
+        advice.push("A rotation is replacing the active root.".to_owned());
     }
 
     if is_held_by_hosts {
@@ -113,16 +116,30 @@ fn advise(
     (advice.join(" "), Some(REVOKE_ALL.into()))
 }
 
-/// Counts the certificates that keep a retired root in use, and that are not explained by an absent agent.
+/// The removal would fail before the operator has had the root replaced, so it is not the next command.
+fn advise_on_replacement(state: &State, root: &Root) -> (String, Option<String>) {
+    let step = alerts::replacement_advice(state, root);
+
+    if step == alerts::ROTATE_ADVICE {
+        return (
+            "Rotate the root, and then remove it:".into(),
+            Some(format!("carrack ca rotate --watch && {REVOKE_ALL}")),
+        );
+    }
+    (format!("{step}. Afterwards, run `{REVOKE_ALL}`."), None)
+}
+
+/// Counts the certificates that keep a retired root in use, and that are not explained by an absent host.
 fn describe_unattended(context: &ServerContext, state: &State, roots: &[Arc<Root>]) -> Option<String> {
     let presence = context.wait_presence();
     let waits = Waits::new(state, context.now(), &presence);
 
+    let disconnected = disconnected_holders(state);
+
     let retired = roots.iter().filter(|root| root.phase == RootPhase::Retired);
     let renewals = retired.flat_map(|root| waits.renewals(root.material.id));
     let unattended = renewals.filter(|(leaf, renewal)| match renewal {
-        Renewal::Manual => true,
-        Renewal::Abandoned => disconnected_agent_of(state, leaf).is_none(),
+        Renewal::Manual | Renewal::Abandoned => !disconnected.contains_key(&leaf.serial),
         Renewal::HolderRemoved => !matches!(leaf.holder.id, HolderId::Agent(_)),
         Renewal::Awaited(_) | Renewal::Disconnected(_) | Renewal::Pod => false,
     });

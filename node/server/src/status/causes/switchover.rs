@@ -12,7 +12,7 @@ use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_client::status::{Cause, Priority};
 
 use super::Group;
-use crate::context::ServerContext;
+use crate::{context::ServerContext, crl::SYNC_TASK_NAME};
 
 /// The problems that the steps of a healthy switchover can raise.
 const CODES: [Code; 6] = [
@@ -39,7 +39,7 @@ pub(super) fn take_problems(context: &ServerContext, state: &State, problems: &m
     let own_record = target_in_progress(state, context.now()).map(Name::to_string);
     let target = own_record.or_else(|| reported_target(context, state))?;
 
-    let explained: Vec<Problem> = problems.extract_if(.., |problem| CODES.contains(&problem.code)).collect();
+    let explained: Vec<Problem> = problems.extract_if(.., |problem| is_explained(problem)).collect();
     if explained.is_empty() {
         return None;
     }
@@ -54,6 +54,11 @@ pub(super) fn take_problems(context: &ServerContext, state: &State, problems: &m
         ..Cause::default()
     };
     Some(Group::new(cause, explained))
+}
+
+/// The fenced primary refuses a secondary's CRLs until that secondary has reattached.
+fn is_explained(problem: &Problem) -> bool {
+    CODES.contains(&problem.code) || (problem.code == Code::TaskFailing && problem.message.starts_with(SYNC_TASK_NAME))
 }
 
 /// A secondary that is not the target has no record of the switchover until it reattaches.

@@ -12,7 +12,7 @@ use carrack_authority::{
     time::{Timestamp, format_short_duration},
 };
 
-use crate::status::meshes;
+use crate::status::{lagging_parties::DELAY_TOLERANCE, meshes};
 
 pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
     match &wait.detail {
@@ -23,36 +23,31 @@ pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
             "datacenter {name} {missing} (it has never reported its status; it may need to be reattached after a \
              promotion, or its servers may run a release that does not support root rotation)"
         ),
-        Detail::Servers(servers) => describe_servers(wait, &list(servers)),
+        Detail::Servers(servers) => describe_servers(wait, &list(servers), now),
         Detail::Mesh(mesh) if wait.is_blocking() => meshes::describe_wait(mesh),
         Detail::Mesh(mesh) => format!("a mesh is cut off: {}", meshes::describe_cut_off(mesh)),
         Detail::CrlGap(gap) => format!("verifiers enforce CRLs, but {gap}"),
         Detail::Dependency(dependency) => describe_dependency(dependency),
         Detail::None => match describe_harm(wait) {
             Some(harm) => format!("{harm}{}", describe_reporters(wait)),
-            None => describe_step(wait),
+            None => describe_step(wait, now),
         },
     }
 }
 
 /// Any token with `service:write` can send a false report, so the operator needs to know which one did.
 fn describe_reporters(wait: &Wait) -> String {
-    let tokens = Vec::from_iter(wait.parties.reporters.iter().map(ToString::to_string));
-    let accessor = match tokens.as_slice() {
-        [] => return String::new(),
-        [only] => only,
-        _ => "ACCESSOR",
-    };
+    if wait.parties.reporters.is_empty() {
+        return String::new();
+    }
 
-    format!(
-        ". Reported with the token {}; to end a false report, run `carrack acl token delete {accessor}`, and then \
-         dismiss the party",
-        tokens.join(", ")
-    )
+    let tokens = Vec::from_iter(wait.parties.reporters.iter().map(ToString::to_string));
+    format!(". Reported with the token {}", tokens.join(", "))
 }
 
 /// Describes a step that waits for the parties.
-fn describe_step(wait: &Wait) -> String {
+fn describe_step(wait: &Wait, now: Timestamp) -> String {
+    let advice = overdue_advice(wait, now);
     let parties = &wait.parties;
     let key = format_key(wait);
     let deadline = format_deadline(wait);
@@ -66,7 +61,7 @@ fn describe_step(wait: &Wait) -> String {
         ),
         WaitKind::Partners => format!("partners (federated trust domains) have until {deadline} to fetch the new root"),
         WaitKind::RotationCrls => {
-            format!("the CRL subscribers have until {deadline} to load the new CRLs{names}{}", host_advice(wait))
+            format!("the CRL subscribers have until {deadline} to load the new CRLs{names}{advice}")
         }
         WaitKind::Pause => "the rotation is paused before activation: `carrack ca resume` continues it, `carrack ca \
                             rollback` rolls it back"
@@ -77,15 +72,15 @@ fn describe_step(wait: &Wait) -> String {
             "before root {key} is removed, the programs have until {deadline} to load their renewed certificates{names}"
         ),
         WaitKind::NewIssuerCrl | WaitKind::RenewedIssuerCrl => {
-            let advice = host_advice(wait);
             format!("the CRL subscribers have until {deadline} to load the CRL of the new issuer {key}{names}{advice}")
         }
         WaitKind::IssuerRenewal => {
-            format!(
-                "the certificates of issuer {key} must be renewed before its withdrawal{names}{}",
-                host_advice(wait)
-            )
+            format!("the certificates of issuer {key} must be renewed before its withdrawal{names}")
         }
+        WaitKind::IssuerLoad if !wait.is_blocking() => format!(
+            "the programs of {parties} have not loaded their renewed certificates in time, so the withdrawal of issuer \
+             {key} cuts them off until they do. Check their reload hooks"
+        ),
         WaitKind::IssuerLoad => format!(
             "before issuer {key} is withdrawn, the programs have until {deadline} to load their renewed \
              certificates{names}"
@@ -169,6 +164,14 @@ fn remedy(wait: &Wait) -> String {
     format!("{advice}. Their last certificate expires at {}", lease.floor_to_second())
 }
 
+/// Every rotation waits for a few seconds, which needs no advice.
+fn overdue_advice(wait: &Wait, now: Timestamp) -> String {
+    if now.since(wait.since) < DELAY_TOLERANCE {
+        return String::new();
+    }
+    host_advice(wait)
+}
+
 /// Returns the sentences to append for parties that may be connected or not.
 fn host_advice(wait: &Wait) -> String {
     if let Some(datacenter) = wait.parties.owners.iter().find_map(LocatedParty::as_datacenter) {
@@ -183,12 +186,11 @@ fn host_advice(wait: &Wait) -> String {
 
 fn gone_advice(wait: &Wait) -> String {
     let hosts = hosts(wait);
-    let datacenters = BTreeSet::from_iter(hosts.iter().map(|host| host.datacenter.as_str()));
 
-    let datacenter = if let [only] = Vec::from_iter(datacenters)[..] { only } else { "DATACENTER" };
-    let id = if let [only] = hosts[..] { only.id.to_string() } else { "ID".into() };
+    // Some of several hosts may be alive, so there is no single command for them.
+    let [only] = hosts[..] else { return "`carrack status` has the command for each host that is destroyed".into() };
 
-    format!("If a host is destroyed, run `carrack ca dismiss --party {id} --gone --dc {datacenter}`")
+    format!("If its host is destroyed, run `carrack ca dismiss --party {} --gone --dc {}`", only.id, only.datacenter)
 }
 
 /// Returns the distinct agents and programs behind the parties of a wait.
@@ -211,7 +213,8 @@ pub(super) fn command(wait: &Wait) -> Option<String> {
         }
         // Only a revocation ends these early, and an ordinary rotation is no reason for that.
         (WaitKind::LeafExpiry | WaitKind::Renewal, _) => return None,
-        (WaitKind::IssuerRenewal | WaitKind::IssuerLoad, _) => format!("ca withdraw --issuer {} --force", wait.key?),
+        // The cause of a host that is down has a safe command, and a connected host needs none.
+        (WaitKind::IssuerRenewal | WaitKind::IssuerLoad, _) => return None,
         (WaitKind::LeafLoad, _) => {
             format!("ca revoke --root {} --force", wait.key?)
         }
@@ -243,7 +246,7 @@ fn dismissal(wait: &Wait) -> String {
     format!("carrack ca dismiss --party {id}")
 }
 
-fn describe_servers(wait: &Wait, servers: &str) -> String {
+fn describe_servers(wait: &Wait, servers: &str, now: Timestamp) -> String {
     match wait.parties.count {
         _ if wait.kind == WaitKind::ServerIssuers => format!(
             "there is no issuer certificate signed by the new root yet on {servers}; run `carrack status` to see why"
@@ -257,7 +260,7 @@ fn describe_servers(wait: &Wait, servers: &str) -> String {
         lagging => format!(
             "agents connected to {servers} do not have the new root yet ({lagging} lagging: {}){}",
             wait.parties,
-            host_advice(wait)
+            overdue_advice(wait, now)
         ),
     }
 }
