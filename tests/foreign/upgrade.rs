@@ -9,6 +9,7 @@ use carrack_tests::{
     key_encryption::write_wrapping_key,
     load::Load,
     released::{self, Release},
+    renewal::Renewal,
     revocation::{EnforcingAgent, revoke_new_leaf},
     server::{Server, Start},
     status::wait_until_resolved_on,
@@ -225,6 +226,21 @@ fn a_level_5_agent_keeps_its_registrations_through_an_upgrade_and_a_downgrade() 
         });
         assert!(agent.stop(), "{}", agent.log());
     }
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn a_level_5_server_tracks_a_program_whose_files_this_build_writes() {
+    let cluster = Cluster::builder(1).program(&released::LEVEL_5.carrack()).form();
+    let directory = tempfile::tempdir().unwrap();
+    let renewal = Renewal::start(&cluster, "web", &directory.path().join("web"), &[]);
+
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let party = format!("service/default/web/{host}/files:{}", renewal.directory.display());
+
+    wait::until("the server to record the program", || {
+        cluster.carrack(&["ca", "dismiss", "--party", &party, "--plan"]).output_or_reason()
+    });
 }
 
 /// Upgrades five servers one at a time, while an agent and clients use them.

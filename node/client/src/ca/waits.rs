@@ -100,7 +100,7 @@ pub struct ProgramReportRequest {
     #[serde(rename = "PresentedRootIDs")]
     pub presented_roots: Vec<String>,
     /// The issuers of the certificates that the program may present. Without any, a withdrawal waits 75 seconds.
-    #[serde(rename = "PresentedIssuerIDs")]
+    #[serde(rename = "PresentedIssuerIDs", skip_serializing_if = "Vec::is_empty")]
     pub presented_issuers: Vec<String>,
     /// The expiry of the program's certificate, in RFC 3339 format.
     pub expires_at: String,

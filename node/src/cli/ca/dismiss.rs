@@ -216,13 +216,13 @@ async fn locate_gone_hosts(
 }
 
 fn explain_older_release(error: CliError) -> CliError {
-    match error {
-        CliError::Refused { status: 400, text, .. } if text.contains("unknown field `Gone`") => CliError::usage(
-            "the servers of the party's datacenter run a release without --gone",
-            "upgrade them, or omit --gone",
-        ),
-        other => other,
+    if !error.is_unknown_field("Gone") {
+        return error;
     }
+    CliError::usage(
+        "the servers of the party's datacenter run a release without --gone",
+        "upgrade them, or omit --gone",
+    )
 }
 
 /// Returns the other datacenters that may receive a request that the operator has not addressed to them. A secondary

@@ -57,9 +57,16 @@ async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &
     };
 
     let service = arguments.service.resolve(client).await?;
-    let request = REPORT_PROGRAM.with_body(&body).variable(service.local());
-    client.in_namespace(service.namespace()).send(request).await?;
-    Ok(())
+    let client = client.in_namespace(service.namespace());
+
+    match client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await {
+        // A server of release 0.5.0 tracks only the roots.
+        Err(error) if error.is_unknown_field("PresentedIssuerIDs") => {
+            let body = ProgramReportRequest { presented_issuers: Vec::new(), ..body };
+            client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await.map(drop)
+        }
+        result => result.map(drop),
+    }
 }
 
 /// Makes the escaped name of a program unique among the hosts of its service.
