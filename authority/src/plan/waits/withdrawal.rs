@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::{Renewal, Urgency, Wait, WaitKind, Waits};
+use super::{Renewal, Urgency, Wait, WaitKind, WaitState, Waits};
 use crate::{
     id::KeyId,
     issuance::{
@@ -37,8 +37,11 @@ impl<'a> Waits<'a> {
         let last_renewal = self.last_renewal([issuer.id]);
 
         let mut open = waits.for_issuer_renewals(issuer, last_renewal.unwrap_or(self.now));
-        if let Some(since) = last_renewal {
-            open.extend(waits.for_issuer_load(issuer, since));
+        let Some(since) = last_renewal else { return open };
+
+        open.extend(waits.for_issuer_load(issuer, since));
+        if open.is_empty() {
+            return waits.for_skipped_loads(issuer, since);
         }
         open
     }
@@ -87,19 +90,21 @@ impl<'a> Waits<'a> {
     }
 
     fn for_issuer_load(&self, issuer: &Issuer, since: Timestamp) -> Vec<Wait> {
-        let open =
-            |group: &Vec<&PartyRecord>| self.open(WaitKind::IssuerLoad, Some(issuer.id), self.summarize(group), since);
+        let groups = self.verifiers_behind(|party| self.awaits(party) && self.may_present(party, &issuer.id));
 
-        let possible = self.verifiers_behind(|party| self.awaits(party) && self.may_present(party, &issuer.id));
-        let waits: Vec<Wait> = possible.iter().map(open).collect();
-        if waits.iter().any(Wait::is_blocking) {
-            return waits;
-        }
+        let waits =
+            groups.iter().map(|group| self.open(WaitKind::IssuerLoad, Some(issuer.id), self.summarize(group), since));
+        waits.filter(Wait::is_blocking).collect()
+    }
 
-        // A party of an older release never confirms its reload, so only the certain ones stay listed after the deadline.
+    /// Lists the parties that still report the issuer, but are no longer awaited. The withdrawal cuts them off.
+    fn for_skipped_loads(&self, issuer: &Issuer, since: Timestamp) -> Vec<Wait> {
         let parties = self.state.roots().parties();
-        let certain = self.verifiers_behind(|party| parties.presented_issuers(&party.id).any(|id| *id == issuer.id));
-        certain.iter().map(open).filter(|wait| !wait.is_blocking()).collect()
+        let groups = self.verifiers_behind(|party| parties.presented_issuers(&party.id).any(|id| *id == issuer.id));
+
+        let waits =
+            groups.iter().map(|group| self.open(WaitKind::IssuerLoad, Some(issuer.id), self.summarize(group), since));
+        waits.map(|wait| Wait { state: WaitState::NotBlocking, ..wait }).collect()
     }
 
     /// A party that does not report its issuers gets the whole time that a reload can take.

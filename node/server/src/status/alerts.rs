@@ -189,15 +189,20 @@ pub(crate) fn is_replacement_unattended(context: &ServerContext, state: &State) 
         return false;
     }
 
-    let needs_operator = |wait: &Wait| match &wait.detail {
-        Detail::Datacenter { last_report, .. } => {
-            last_report.is_none_or(|reported_at| context.now().since(reported_at) >= UNREACHABLE_AFTER)
-        }
+    let needs_operator = |wait: &Wait| match wait.detail {
+        Detail::Datacenter { .. } => unreachable_datacenter(wait, context.now()).is_some(),
         _ => matches!(wait.kind, WaitKind::Pause | WaitKind::Mesh) || wait.state == WaitState::NeedsDecision,
     };
     let waits = blocking_waits(state, context.now(), &context.wait_presence());
 
     !rotation.is_paused && !waits.iter().any(needs_operator) && stalled_rotation(context, state).is_none()
+}
+
+/// Returns the datacenter that a wait is for, if that datacenter has stopped reporting.
+pub(super) fn unreachable_datacenter(wait: &Wait, now: Timestamp) -> Option<&Name> {
+    let Detail::Datacenter { name, last_report, .. } = &wait.detail else { return None };
+
+    last_report.is_none_or(|reported_at| now.since(reported_at) >= UNREACHABLE_AFTER).then_some(name)
 }
 
 /// Returns the operator's next step towards replacing the active root. `step` is the leader's next step in the response

@@ -47,7 +47,9 @@ pub(super) async fn run(
             output.line(&format!("All compromised roots are removed {}.", confirmation.scope()))?;
         }
 
-        confirmation.print(output)?;
+        if remaining < result.roots.len() {
+            confirmation.print(output)?;
+        }
         print_remaining_steps(remaining > 0, client, output).await?;
     }
 

@@ -6,7 +6,10 @@ use carrack_authority::{
     State,
     id::KeyId,
     issuance::HolderId,
-    plan::waits::{Renewal, Waits},
+    plan::{
+        rotate::blocking_waits,
+        waits::{Renewal, Waits},
+    },
     roots::root::{Root, RootPhase},
     spiffe::Name,
     text::error_text::counted,
@@ -100,7 +103,7 @@ fn advise(
         }
 
         if unretired.phase != RootPhase::Active || !alerts::is_replacement_unattended(context, state) {
-            return advise_on_replacement(state, unretired);
+            return advise_on_replacement(context, state, unretired);
         }
         advice.push("A rotation is replacing the active root.".to_owned());
     }
@@ -117,9 +120,18 @@ fn advise(
 }
 
 /// The removal would fail before the operator has had the root replaced, so it is not the next command.
-fn advise_on_replacement(state: &State, root: &Root) -> (String, Option<String>) {
-    let step = alerts::replacement_advice(state, root);
+fn advise_on_replacement(context: &ServerContext, state: &State, root: &Root) -> (String, Option<String>) {
+    let waits = blocking_waits(state, context.now(), &context.wait_presence());
 
+    if let Some(name) = waits.iter().find_map(|wait| alerts::unreachable_datacenter(wait, context.now())) {
+        let advice = format!(
+            "The rotation waits for datacenter {name}, so restore it, and then run `{REVOKE_ALL}`. Only if it is \
+             permanently lost, run:"
+        );
+        return (advice, Some(format!("carrack federation remove {name}")));
+    }
+
+    let step = alerts::replacement_advice(state, root);
     if step == alerts::ROTATE_ADVICE {
         return (
             "Rotate the root, and then remove it:".into(),
