@@ -216,7 +216,7 @@ async fn locate_gone_hosts(
 }
 
 fn explain_older_release(error: CliError) -> CliError {
-    if !error.is_unknown_field("Gone") {
+    if !error.is_unknown_field() {
         return error;
     }
     CliError::usage(

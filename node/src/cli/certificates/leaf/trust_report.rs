@@ -61,7 +61,7 @@ async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &
 
     match client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await {
         // A server of release 0.5.0 tracks only the roots.
-        Err(error) if error.is_unknown_field("PresentedIssuerIDs") => {
+        Err(error) if error.is_unknown_field() => {
             let body = ProgramReportRequest { presented_issuers: Vec::new(), ..body };
             client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await.map(drop)
         }
