@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::Command;
+use carrack_authority::{Command, time::Timestamp};
 
 use crate::{
     invariants::{Invariant, InvariantContext, observations::AppliedEntry},
@@ -42,6 +42,20 @@ pub(crate) struct ClusterTimeMonotonic {
     last_wrong_at: Option<u64>,
     /// How many milliseconds cluster time may still be ahead of the true time because a majority of clocks was wrong.
     allowed_offset_ms: u64,
+    /// The total time that the run has skipped so far.
+    skipped: Duration,
+    /// The simulated microsecond of the latest skip, and its length.
+    last_skip: Option<(u64, Duration)>,
+}
+
+impl ClusterTimeMonotonic {
+    /// Returns the true time, less a recent skip. A command from before an outage can commit after it.
+    fn proposal_time(&self, clock: &SimulationClock) -> Timestamp {
+        match self.last_skip {
+            Some((at, length)) if clock.micros() < at + COMMIT_DELAY_MS * 1000 => clock.now().minus(length),
+            _ => clock.now(),
+        }
+    }
 }
 
 impl Invariant for ClusterTimeMonotonic {
@@ -60,7 +74,11 @@ impl Invariant for ClusterTimeMonotonic {
         let is_stamp_too_old = has_commands && stamp.0 + BACK_MS_MAX < before.0;
         let sets_back = |command: &Command| matches!(command, Command::SetTimeBack { .. });
         let is_set_back = applied.commands.proposals.iter().any(|proposal| sets_back(&proposal.command));
-        let lowest = if is_set_back { before.min(clock.now()).minus(SET_BACK_TOLERANCE) } else { before.max(stamp) };
+        let lowest = if is_set_back {
+            before.min(self.proposal_time(clock)).minus(SET_BACK_TOLERANCE)
+        } else {
+            before.max(stamp)
+        };
         if is_stamp_too_old || after < lowest {
             let index = applied.index;
             let text = format!(
@@ -88,6 +106,12 @@ impl Invariant for ClusterTimeMonotonic {
     }
 
     fn on_step_end(&mut self, context: &InvariantContext<'_>) {
+        let clock = &context.shared.clock;
+        if clock.skipped() > self.skipped {
+            self.last_skip = Some((clock.micros(), clock.skipped() - self.skipped));
+            self.skipped = clock.skipped();
+        }
+
         let members = context.shared.members(context.datacenter);
         let ahead = members.iter().filter(|server| server.clock.ahead() > CLOCK_TOLERANCE_MS).count();
 
@@ -95,7 +119,7 @@ impl Invariant for ClusterTimeMonotonic {
         // falls on a clock that is not ahead.
         let majority = members.len() / 2 + 1;
         if ahead >= majority - (majority - 1) / 2 {
-            self.last_wrong_at = Some(context.shared.clock.micros());
+            self.last_wrong_at = Some(clock.micros());
         }
     }
 }
