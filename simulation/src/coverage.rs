@@ -253,6 +253,14 @@ coverage_points! {
     LeaseExpired = "an absent party's lease expired",
     /// The response to a compromised server removed the old root without the operator, while programs reloaded late.
     CompromisedRootRemoved = "a compromised root was removed under file-based programs",
+    /// An issuer was withdrawn without force, after a program with a slow reload hook had replaced its certificate.
+    WithdrawalAwaitedReload = "a withdrawal waited for a slow program",
+    /// The withdrawal of an issuer waited for an absent party until the operator ended the absence.
+    WithdrawalHeld = "an absent party held a withdrawal",
+    /// The status named an agent that authorizes connections and had missed a withdrawal.
+    MissedWithdrawalReported = "the status reported a missed withdrawal",
+    /// The compromised roots were removed without force, after the operator had dismissed a host as gone.
+    RootRemovedAfterGoneHost = "a compromised root was removed after a host was gone",
     /// The catalog and the proxies' lists matched the running instances after the last fault.
     CatalogConverged = "the catalog converged",
     /// A client reached an upstream by name while a majority of the servers was down.

@@ -29,11 +29,32 @@ pub enum TrustChange {
     RevokePrimaryServer,
     /// Reports a server of a secondary as compromised.
     RevokeSecondaryServer,
+    /// Withdraws an issuer without force, while some programs have slow reload hooks.
+    WithdrawIssuer,
+    /// Responds to a compromise, and removes the compromised roots without force.
+    RemoveRoots(Compromise),
+}
+
+/// The credential whose theft makes the operator remove roots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Compromise {
+    Issuer,
+    PrimaryServer,
+    SecondaryServer,
 }
 
 impl TrustChange {
-    /// Any eight consecutive seeds cover every change.
+    /// Every second hundred of seeds has the changes that must succeed without force.
     const fn from_seed(seed: u64) -> Self {
+        if seed / 100 % 2 == 1 {
+            return match seed % 5 {
+                0 | 1 => Self::WithdrawIssuer,
+                2 => Self::RemoveRoots(Compromise::Issuer),
+                3 => Self::RemoveRoots(Compromise::PrimaryServer),
+                _ => Self::RemoveRoots(Compromise::SecondaryServer),
+            };
+        }
+
         match seed % 8 {
             0 => Self::RevokeRoot,
             1 => Self::RevokeIssuer,
@@ -59,13 +80,18 @@ impl Scenario {
         let change = TrustChange::from_seed(self.seed);
         self.trust_change = Some(change);
 
-        let needs_three_servers = matches!(change, TrustChange::RevokeIssuer | TrustChange::RevokePrimaryServer);
+        let needs_three_servers = matches!(
+            change,
+            TrustChange::RevokeIssuer
+                | TrustChange::RevokePrimaryServer
+                | TrustChange::RemoveRoots(Compromise::Issuer | Compromise::PrimaryServer)
+        );
         self.servers = if needs_three_servers || random.random_ratio(1, 4) { 3 } else { 1 };
 
         let secondaries = match change {
             TrustChange::RotateJwtKeys => vec![1; random.random_range(1..=2)],
             TrustChange::PromoteWithoutKey => vec![1],
-            TrustChange::RevokeSecondaryServer => vec![3],
+            TrustChange::RevokeSecondaryServer | TrustChange::RemoveRoots(Compromise::SecondaryServer) => vec![3],
             _ => vec![1; random.random_range(0..=1)],
         };
         let wan_latency = Duration::from_millis(random.random_range(5..=120));

@@ -10,7 +10,7 @@ use super::RESPONSE_TIMEOUT;
 use crate::{
     client::{ApiRequest, Client},
     invariants::waits::{
-        harm_is_reported::{STATUS_INTERVAL, find_harmed_programs},
+        harm_is_reported::{STATUS_INTERVAL, check_causes, find_harmed_programs},
         healthy_programs_connect,
     },
     world::{datacenter_name, shared::RunContext},
@@ -67,12 +67,18 @@ impl StatusClient {
         self.call(&leader, "GET", path, None).await
     }
 
-    /// Returns the problems that `carrack status` shows on a datacenter's leader.
-    pub(crate) async fn problems(&mut self, datacenter: usize) -> Result<Vec<ProblemEntry>, String> {
+    /// Returns the status of a datacenter's leader, and checks its causes.
+    pub(crate) async fn read_status(&mut self, datacenter: usize) -> Result<StatusResponse, String> {
         let body = self.read_from_leader(datacenter, "/v1/carrack/status").await?;
         let status: StatusResponse = serde_json::from_value(body).expect("failed to parse the status");
 
-        Ok(status.problem_details)
+        check_causes(&self.shared, &status);
+        Ok(status)
+    }
+
+    /// Returns the problems that `carrack status` shows on a datacenter's leader.
+    pub(crate) async fn problems(&mut self, datacenter: usize) -> Result<Vec<ProblemEntry>, String> {
+        Ok(self.read_status(datacenter).await?.problem_details)
     }
 
     /// Compares the primary's status with the harmed programs until the simulation run ends.

@@ -18,7 +18,7 @@ use crate::{
     invariants::{
         Invariant, InvariantContext,
         observations::ClientEvent,
-        waits::harm_is_reported::{Harm, UNREPORTED_MAX, is_reported},
+        waits::harm_is_reported::{Harm, UNREPORTED_MAX, check_causes, is_reported},
     },
     workloads::Credential,
     world::shared::RunContext,
@@ -52,9 +52,10 @@ pub(crate) struct StatusReportsRevokedTrust {
 impl Invariant for StatusReportsRevokedTrust {
     fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
         let ClientEvent::StatusRead { index, status } = event else { return };
-        let Some(roots) = roots_if_healthy(status) else { return };
         let shared = context.shared;
+        check_causes(shared, status);
 
+        let Some(roots) = roots_if_healthy(status) else { return };
         for (host, (bundle, connected_at)) in &self.bundles {
             let Some(credential) = find_accepted_key(shared, *index, &bundle.anchors()) else {
                 self.unreported_for.remove(host);

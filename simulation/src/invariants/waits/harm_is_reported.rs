@@ -1,10 +1,12 @@
 //! Invariant: the primary's status names every program that accepts a revoked certificate or rejects a valid one, until
 //! the program's certificate expires or an operator dismisses it. This includes the programs of stopped agents and of
-//! lost datacenters.
+//! lost datacenters, and those that have missed the withdrawal of an issuer.
+//!
+//! The short form of the status shows only causes, so every problem must also belong to a cause.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use carrack_client::status::ProblemEntry;
+use carrack_client::status::{ProblemEntry, StatusResponse};
 
 use super::program_model::{VerificationError, is_valid};
 use crate::{
@@ -29,6 +31,8 @@ pub(crate) enum Harm {
     AcceptsRevokedKey,
     LacksRoot,
     HasOutdatedCrls,
+    AuthorizesWithdrawnLeaf,
+    PresentsWithdrawnLeaf,
 }
 
 /// A description of each harm, by the host that the status must name.
@@ -65,6 +69,10 @@ impl HarmRecord {
         for (key @ (host, harm), text) in &self.current {
             if is_reported(problems, &shared.agents[host], *harm) {
                 shared.mark(CoveragePoint::HarmReported);
+                if *harm == Harm::AuthorizesWithdrawnLeaf && shared.agents[host].connection().is_none() {
+                    shared.mark(CoveragePoint::MissedWithdrawalReported);
+                }
+
                 self.reported.push(key.clone());
                 continue;
             }
@@ -75,6 +83,17 @@ impl HarmRecord {
                 let seconds = unreported_for.as_secs();
                 shared.violate(NAME, format!("{text}; the status has omitted {host} for {seconds} s: {problems:?}"));
             }
+        }
+    }
+}
+
+/// Checks that the causes in a status include each of its problems.
+pub(crate) fn check_causes(shared: &RunContext, status: &StatusResponse) {
+    for ProblemEntry { code, message } in &status.problem_details {
+        let mut explained = status.causes.iter().flat_map(|cause| &cause.problems);
+
+        if !explained.any(|problem| problem.code == *code && problem.message == *message) {
+            shared.violate(NAME, format!("no cause in the status of {} has {code}: {message}", status.node_name));
         }
     }
 }
@@ -94,7 +113,9 @@ fn covers(problem: &ProblemEntry, agent: &str, datacenter: &str, harm: Harm) -> 
         (Harm::AcceptsRevokedKey, "party_accepts_revoked") | (Harm::LacksRoot, "party_rejects_valid") => {
             names_agent || names_datacenter
         }
-        (Harm::HasOutdatedCrls, "crl_subscribers_late") => names_agent,
+        (Harm::HasOutdatedCrls, "crl_subscribers_late")
+        | (Harm::AuthorizesWithdrawnLeaf, "party_accepts_revoked")
+        | (Harm::PresentsWithdrawnLeaf, "party_rejects_valid") => names_agent,
         (Harm::HasOutdatedCrls, "party_rejects_valid") => names_datacenter,
         (Harm::AcceptsRevokedKey, _) if BUNDLE_PROBLEMS.contains(&code) => true,
         _ => DATACENTER_PROBLEMS.contains(&code) && problem.message.contains(datacenter),
@@ -133,6 +154,17 @@ pub(crate) fn find_harmed_programs(shared: &RunContext) -> Harms {
 
         if files.crls.is_some() && record.programs.revoked_leaves.iter().any(|leaf| files.verify(leaf, now).is_ok()) {
             add(Harm::HasOutdatedCrls, "accepts a revoked leaf".into());
+        }
+
+        let Some(withdrawn) = &record.programs.withdrawn_leaf else { continue };
+        if files.chain.issuer == withdrawn.issuer {
+            add(Harm::PresentsWithdrawnLeaf, "presents a leaf of the withdrawn issuer".into());
+        }
+
+        // A stopped agent counts too, because the servers cannot distinguish it from a partitioned one.
+        let program = &record.programs.by_host[&host];
+        if program.authorizes && !program.denies_withdrawn_leaf && now < withdrawn.not_after {
+            add(Harm::AuthorizesWithdrawnLeaf, "has an agent that authorizes a leaf of the withdrawn issuer".into());
         }
     }
 

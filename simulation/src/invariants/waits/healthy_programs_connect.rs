@@ -1,5 +1,9 @@
 //! Invariant: connected programs with timely reload hooks accept each other's unrevoked certificates at all times, even
 //! during the response to a compromise. Each side uses only the roots, CRLs and certificate that it has loaded.
+//!
+//! A withdrawal without force also spares the programs of disconnected agents, unless their host is dismissed as gone.
+
+use carrack_authority::id::KeyId;
 
 use super::program_model::is_valid;
 use crate::world::shared::RunContext;
@@ -18,6 +22,17 @@ pub(crate) fn check(shared: &RunContext) {
             if let Err(error) = files.verify(&presented.chain, now) {
                 shared.violate(NAME, format!("the program on {verifier} rejects the certificate of {holder}: {error}"));
             }
+        }
+    }
+}
+
+/// Checks an issuer that was just withdrawn without force. `authorize` denies its certificates from now on.
+pub(crate) fn check_withdrawal(shared: &RunContext, issuer: KeyId) {
+    let protected = shared.workload_record().programs.loaded(|program| !program.is_hook_failing && !program.is_gone);
+
+    for (host, files) in protected {
+        if files.chain.issuer == issuer {
+            shared.violate(NAME, format!("the program on {host} still has a leaf of the withdrawn issuer {issuer}"));
         }
     }
 }

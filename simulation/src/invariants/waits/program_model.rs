@@ -29,17 +29,25 @@ pub(crate) struct ProgramModel {
     /// The roots that the operator has revoked with `--force`.
     pub(crate) revoked_roots: BTreeSet<KeyId>,
     pub(crate) revoked_leaves: Vec<CertificateChain>,
+    /// A certificate of the issuer that the operator has withdrawn.
+    pub(crate) withdrawn_leaf: Option<CertificateChain>,
 }
 
 #[derive(Clone, Default)]
 pub(crate) struct Program {
     pub(crate) enforces_crls: bool,
+    /// Whether the program asks its agent to authorize each connection.
+    pub(crate) authorizes: bool,
+    /// Whether the agent denied [`ProgramModel::withdrawn_leaf`] in its latest response.
+    pub(crate) denies_withdrawn_leaf: bool,
     pub(crate) hook_duration: Duration,
     pub(crate) is_hook_failing: bool,
     /// The time from which the program must be up to date. `None` while its agent, hook or datacenter has failed.
     pub(crate) healthy_from: Option<Timestamp>,
     /// Whether the operator has dismissed or removed the program's agent.
     pub(crate) is_dismissed: bool,
+    /// Whether the operator has declared the program's host destroyed.
+    pub(crate) is_gone: bool,
     pub(crate) written: Option<Arc<ProgramFiles>>,
     pub(crate) loaded: Option<Arc<ProgramFiles>>,
 }
@@ -115,6 +123,10 @@ impl ProgramModel {
         self.by_host.get_mut(host).expect("the host has no program")
     }
 
+    pub(crate) fn is_withdrawn(&self, issuer: KeyId) -> bool {
+        self.withdrawn_leaf.as_ref().is_some_and(|leaf| leaf.issuer == issuer)
+    }
+
     /// Returns the host and the loaded files of each program that `select` accepts.
     pub(crate) fn loaded(&self, select: impl Fn(&Program) -> bool) -> Vec<(String, Arc<ProgramFiles>)> {
         let selected = self.by_host.iter().filter(|(_, program)| select(program));
@@ -122,10 +134,11 @@ impl ProgramModel {
     }
 }
 
-/// Returns whether a certificate is unexpired, and the operator has revoked neither its issuer nor its root. The
-/// automatic removal of a root does not count as a revocation.
+/// Returns whether a certificate is unexpired, and the operator has neither revoked its issuer or its root, nor
+/// withdrawn its issuer. A root that is removed without force does not count as revoked.
 pub(super) fn is_valid(record: &WorkloadRecord, chain: &CertificateChain, now: Timestamp) -> bool {
     now < chain.not_after
         && !record.programs.revoked_roots.contains(&chain.root)
+        && !record.programs.is_withdrawn(chain.issuer)
         && !record.stolen.credentials().contains(&Credential::Issuer(chain.issuer))
 }

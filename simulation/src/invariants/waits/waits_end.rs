@@ -1,5 +1,6 @@
 //! Invariant: even if an absent party never returns, every wait and `ca rotate --watch` ends or asks the operator by
-//! its deadline.
+//! its deadline. The withdrawal of an issuer and the removal of compromised roots end without force, once every absent
+//! host has returned or is dismissed as gone. Until then, they name the host that they wait for.
 
 use std::time::Duration;
 
@@ -15,6 +16,10 @@ pub(crate) const NAME: &str = "waits_end";
 
 /// The time that a rotation may take: its longest wait, the same wait in a secondary, and the renewals.
 const ROTATION_MAX: Duration = Duration::from_secs(240);
+/// The time that a withdrawal may take: the delivery of the new issuer's CRL, the renewals, and 75 s for the reloads.
+pub(crate) const WITHDRAWAL_MAX: Duration = Duration::from_secs(180);
+/// The time that the removal of compromised roots may take, including the rotations that replace them.
+pub(crate) const ROOT_REMOVAL_MAX: Duration = ROTATION_MAX;
 /// How long a wait may still block after the deadline that `ca status` shows.
 const DEADLINE_TOLERANCE: Duration = Duration::from_secs(15);
 

@@ -4,20 +4,25 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_agent::file_feed::FileFeed;
-use carrack_authority::spiffe::Name;
+use carrack_authority::{
+    spiffe::Name,
+    x509::{CertificateFacts, pem},
+};
 use carrack_base::{
     crl_subscriptions::{CrlSet, CrlSubscription},
     leaf_files::{LeafFeed, RELOAD_DURATION, RELOAD_INTERVAL_MIN, WrittenRoots},
     loaded_trust::{self, ProgramTrust},
 };
 use rand::RngExt;
+use serde_json::json;
 use tokio::{
     sync::{Mutex, watch},
     time::{sleep, timeout},
 };
 
-use super::{AgentWorker, POLL_INTERVAL, crls};
+use super::{AgentWorker, POLL_INTERVAL, RESPONSE_TIMEOUT, crls};
 use crate::{
+    client::ApiRequest,
     invariants::waits::{
         healthy_programs_connect,
         program_model::{CertificateChain, Program, ProgramFiles},
@@ -33,6 +38,7 @@ pub(in crate::workloads) const SERVICE: &str = "program";
 pub(in crate::workloads) const TOKEN: &str = include_str!("../../../program-token");
 const TOKEN_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/program-token");
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+const AUTHORIZE_INTERVAL: Duration = Duration::from_secs(3);
 
 struct FileWriter {
     shared: Arc<RunContext>,
@@ -63,6 +69,10 @@ pub(super) async fn run(mut worker: AgentWorker) {
 
     let Some(caches) = worker.agent.caches() else { return };
     let program = shared.workload_record().programs.program(&host).clone();
+    if program.authorizes {
+        tokio::task::spawn_local(authorize_peers(AgentWorker::new(&shared, &worker.agent, "authorization")));
+    }
+
     let has_crl_file = program.written.as_ref().is_some_and(|files| files.crls.is_some());
     let writer = FileWriter {
         shared,
@@ -85,6 +95,35 @@ pub(super) async fn run(mut worker: AgentWorker) {
         writer.update_crls(writer.updates.subscribe()),
         writer.reload(writer.updates.subscribe(), worker.random),
     );
+}
+
+/// Asks the agent to authorize the program's own certificate, and after a withdrawal one of the withdrawn issuer.
+async fn authorize_peers(mut worker: AgentWorker) {
+    let shared = worker.shared.clone();
+    let host = worker.agent.host.clone();
+    worker.client.set_token(Some(TOKEN.trim().to_owned()));
+
+    loop {
+        sleep(AUTHORIZE_INTERVAL).await;
+
+        let Some(files) = shared.workload_record().programs.program(&host).written.clone() else { continue };
+        let withdrawn_leaf = shared.workload_record().programs.withdrawn_leaf.clone();
+        let peer = withdrawn_leaf.as_ref().unwrap_or(&files.chain);
+
+        let facts = CertificateFacts::read(peer.leaf.as_bytes()).expect("failed to parse a leaf");
+        let certificates = pem::encode_certificates(std::iter::once(&peer.leaf).chain(&peer.intermediates));
+        let body = json!({"Target": SERVICE, "ClientCertURI": facts.uris[0], "ClientCert": certificates});
+
+        let path = "/v1/agent/connect/authorize";
+        let request = ApiRequest { method: "POST", path, body: Some(body), within: RESPONSE_TIMEOUT };
+        if let Ok(response) = worker.client.call(&host, request).await
+            && response.is_success()
+            && withdrawn_leaf.is_some()
+        {
+            let is_denied = response.json()["Authorized"] == false;
+            shared.workload_record().programs.program(&host).denies_withdrawn_leaf = is_denied;
+        }
+    }
 }
 
 fn read_trust(files: &ProgramFiles) -> ProgramTrust {

@@ -1,10 +1,13 @@
 //! The script of a run with absent parties. It starts a file-based program on each agent's host, makes one of them
 //! absent, changes trust, and finally ends the absence in one of the ways that must clear the status.
 
+mod root_removals;
 mod trust_changes;
+mod withdrawals;
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_authority::roots::party::REPORT_INTERVAL;
 use rand::{
     RngExt,
     seq::{IndexedRandom, IteratorRandom},
@@ -14,23 +17,26 @@ use tokio::time::sleep;
 
 use super::{Outcome, ScriptedOperator};
 use crate::{
+    client::ApiResponse,
     coverage::CoveragePoint,
     invariants::waits::{
         harm_is_reported::UNREPORTED_MAX,
         healthy_programs_connect, issuance_survives_absence,
         program_model::Program,
         status_clears::{self, PARTY_PROBLEMS, WAIT_PROBLEMS},
+        waits_end,
     },
     scenario::absences::TrustChange,
     workloads::{POLL_INTERVAL, agent::file_program},
     world::{
         PRIMARY,
         agent::AgentHost,
-        shared::{DriverRequest, RunContext},
+        shared::{DriverRequest, RunContext, Violation},
     },
 };
 
-/// The longest reload hook that counts as timely.
+const DISMISSAL: &str = "/v1/carrack/ca/parties/dismiss";
+/// The longest reload hook that counts as timely, except in a withdrawal.
 const HOOK_MILLIS_MAX: u64 = 5000;
 /// The time that a program gets to catch up after its absence.
 const CATCH_UP: Duration = Duration::from_secs(60);
@@ -49,19 +55,25 @@ struct Absence {
     cause: AbsenceCause,
 }
 
+impl Absence {
+    fn is_disconnected(&self) -> bool {
+        self.cause != AbsenceCause::HookFailing
+    }
+}
+
 impl ScriptedOperator {
     pub(super) async fn run_with_absences(&mut self, change: TrustChange) -> Outcome {
         self.start_programs(change).await?;
         self.pause(15).await;
 
-        let absence = self.choose_absence(change);
+        let mut absence = self.choose_absence(change);
         if let Some(absence) = &absence {
             self.set_absent(absence, true);
             self.pause(25).await;
         }
 
         self.note(format!("begins {change:?}"));
-        self.change_trust(change).await?;
+        self.change_trust(change, &mut absence).await?;
         issuance_survives_absence::check(&mut self.status).await?;
         self.observe_status().await?;
 
@@ -90,12 +102,16 @@ impl ScriptedOperator {
 
         let has_crls = change == TrustChange::RevokeIssuer || self.chance(2);
         for host in self.shared.clone().agents.keys() {
-            let program = Program {
+            let mut program = Program {
                 enforces_crls: has_crls && !self.chance(4),
                 hook_duration: Duration::from_millis(self.operator.random.random_range(0..=HOOK_MILLIS_MAX)),
                 healthy_from: Some(self.shared.clock.now()),
                 ..Program::default()
             };
+            if change == TrustChange::WithdrawIssuer {
+                self.adapt_to_withdrawal(&mut program);
+            }
+
             self.shared.workload_record().programs.by_host.insert(host.clone(), program);
         }
 
@@ -106,7 +122,13 @@ impl ScriptedOperator {
             let are_ready = shared.workload_record().programs.by_host.values().all(is_ready);
             are_ready.then_some(()).ok_or("a program has not received its first files".into())
         };
-        self.wait(healthy_programs_connect::NAME, are_ready).await
+        self.wait(healthy_programs_connect::NAME, are_ready).await?;
+
+        // The servers learn that an agent authorizes connections only from its next periodic report.
+        if change == TrustChange::WithdrawIssuer {
+            sleep(REPORT_INTERVAL * 2).await;
+        }
+        Ok(())
     }
 
     fn choose_absence(&mut self, change: TrustChange) -> Option<Absence> {
@@ -166,13 +188,15 @@ impl ScriptedOperator {
 
     async fn end_absence(&mut self, absence: &Absence) -> Outcome {
         let agent = &absence.agent;
-        let is_disconnected = absence.cause != AbsenceCause::HookFailing;
+        let is_disconnected = absence.is_disconnected();
 
         match self.operator.random.random_range(0..5) {
-            0 if is_disconnected => self.dismiss_agent(agent).await,
+            0 if is_disconnected => {
+                self.dismiss_agent(agent).await?;
+                status_clears::check(&mut self.status, WAIT_PROBLEMS, "the agent was dismissed").await
+            }
             1 if is_disconnected => {
-                self.shared.workload_record().programs.program(&agent.host).is_dismissed = true;
-                self.attempt(agent.datacenter, "DELETE", &format!("/v1/carrack/agents/{}", agent.name), None).await?;
+                self.remove_agent(agent).await?;
                 status_clears::check(&mut self.status, WAIT_PROBLEMS, "the agent was removed").await
             }
             2 | 3 if is_disconnected => self.let_leases_expire().await,
@@ -193,11 +217,43 @@ impl ScriptedOperator {
         };
 
         self.shared.workload_record().programs.program(&agent.host).is_dismissed = true;
-        let response = self.attempt(agent.datacenter, "PUT", "/v1/carrack/ca/parties/dismiss", Some(body)).await?;
+        let response = self.attempt(agent.datacenter, "PUT", DISMISSAL, Some(body)).await?;
         self.note(format!("dismisses {}: {} {}", agent.host, response.status, response.text()));
         self.shared.mark(CoveragePoint::PartyDismissed);
+        Ok(())
+    }
 
-        status_clears::check(&mut self.status, WAIT_PROBLEMS, "the agent was dismissed").await
+    async fn remove_agent(&mut self, agent: &AgentHost) -> Outcome {
+        self.shared.workload_record().programs.program(&agent.host).is_dismissed = true;
+        self.attempt(agent.datacenter, "DELETE", &format!("/v1/carrack/agents/{}", agent.name), None).await.map(drop)
+    }
+
+    /// Runs `ca dismiss --gone`, which must succeed.
+    async fn dismiss_as_gone(&mut self, agent: &AgentHost) -> Outcome {
+        let response = self.request_gone_dismissal(agent).await?;
+        if !response.is_success() {
+            let text = format!("the disconnected {} cannot be dismissed as gone: {}", agent.host, response.text());
+            return Err(Violation { invariant: waits_end::NAME.into(), text });
+        }
+
+        self.set_gone(agent, true);
+        Ok(())
+    }
+
+    async fn request_gone_dismissal(&mut self, agent: &AgentHost) -> Outcome<ApiResponse> {
+        let body = json!({"Parties": [format!("agent/{}", agent.name)], "Gone": true});
+        let response = self.attempt(agent.datacenter, "PUT", DISMISSAL, Some(body)).await?;
+
+        self.note(format!("dismisses {} as gone: {} {}", agent.host, response.status, response.text()));
+        Ok(response)
+    }
+
+    fn set_gone(&self, agent: &AgentHost, is_gone: bool) {
+        let mut record = self.shared.workload_record();
+        let program = record.programs.program(&agent.host);
+
+        program.is_dismissed = is_gone;
+        program.is_gone = is_gone;
     }
 
     async fn forget_former_primary(&mut self) -> Outcome {

@@ -214,9 +214,7 @@ impl ComposedOperator<'_> {
 
     /// Reads the status of a datacenter's leader.
     async fn status(&mut self, datacenter: usize) -> Result<DatacenterStatus, String> {
-        let body = self.script.status.read_from_leader(datacenter, "/v1/carrack/status").await?;
-        let response = serde_json::from_value(body).expect("failed to parse the status");
-
+        let response = self.script.status.read_status(datacenter).await?;
         Ok(DatacenterStatus { datacenter, response })
     }
 

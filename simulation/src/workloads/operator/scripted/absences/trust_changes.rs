@@ -8,7 +8,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{CATCH_UP, HOUR};
+use super::{Absence, CATCH_UP, HOUR};
 use crate::{
     client::{ApiRequest, Client},
     coverage::CoveragePoint,
@@ -27,12 +27,13 @@ use crate::{
 };
 
 const ROTATION: &str = "/v1/carrack/ca/rotation";
-const SECONDARY: usize = PRIMARY + 1;
+pub(super) const SECONDARY: usize = PRIMARY + 1;
 /// How long a routine rotation waits for an absent CRL subscriber or datacenter. The default would outlast a run.
 const ACK_TIMEOUT: &str = "90s";
 
 impl ScriptedOperator {
-    pub(super) async fn change_trust(&mut self, change: TrustChange) -> Outcome {
+    /// Makes the change, and takes `absence` if the operator has to end it first.
+    pub(super) async fn change_trust(&mut self, change: TrustChange, absence: &mut Option<Absence>) -> Outcome {
         let root = self.settled_root().await?;
 
         match change {
@@ -42,6 +43,7 @@ impl ScriptedOperator {
             }
             TrustChange::RevokeIssuer => {
                 self.revoke_one_issuer(root).await?;
+                issuance_survives_absence::check(&mut self.status).await?;
                 self.replace_and_revoke(root).await
             }
             TrustChange::RotateWithAbandonedLeaves => self.rotate_with_abandoned_leaves(root).await,
@@ -50,11 +52,13 @@ impl ScriptedOperator {
             TrustChange::RotateWithoutCrossSigning => self.rotate_and_watch(false).await.map(drop),
             TrustChange::RevokePrimaryServer => self.revoke_server_of(PRIMARY, root).await,
             TrustChange::RevokeSecondaryServer => self.revoke_server_of(SECONDARY, root).await,
+            TrustChange::WithdrawIssuer => self.withdraw_issuer_without_force(absence).await,
+            TrustChange::RemoveRoots(compromise) => self.remove_roots_without_force(compromise, root, absence).await,
         }
     }
 
     /// Runs `ca rotate --watch`, and forces the activation if the rotation requires a decision.
-    async fn rotate_and_watch(&mut self, is_cross_signed: bool) -> Outcome<CaStatus> {
+    pub(super) async fn rotate_and_watch(&mut self, is_cross_signed: bool) -> Outcome<CaStatus> {
         let body = json!({"ForceWithoutCrossSigning": !is_cross_signed, "AckTimeout": ACK_TIMEOUT});
         self.note(format!("starts a rotation with {body}"));
         self.request(self.primary, "PUT", ROTATION, Some(body)).await?;
@@ -115,12 +119,11 @@ impl ScriptedOperator {
         Ok(())
     }
 
-    async fn revoke_one_issuer(&mut self, root: KeyId) -> Outcome {
+    pub(super) async fn revoke_one_issuer(&mut self, root: KeyId) -> Outcome {
         let issuers: Vec<_> = state_of(&self.shared, PRIMARY)?.issuance().issuers().map(|issuer| issuer.id).collect();
         let id = *issuers.choose(&mut self.operator.random).expect("the primary has no issuer");
 
-        self.withdraw(PRIMARY, Subject::Issuer { id, root }).await?;
-        issuance_survives_absence::check(&mut self.status).await
+        self.withdraw(PRIMARY, Subject::Issuer { id, root }).await
     }
 
     /// Every agent holds a certificate of the service `job`, which no client requests again.
@@ -206,7 +209,7 @@ impl ScriptedOperator {
         waits_end::watch(&mut self.status, |status| is_replaced(status, root)).await.map(drop)
     }
 
-    async fn revoke_server_of(&mut self, datacenter: usize, root: KeyId) -> Outcome {
+    pub(super) async fn report_compromised_server(&mut self, datacenter: usize) -> Outcome {
         let servers = self.shared.members(datacenter);
         let server = servers.choose(&mut self.operator.random).expect("the datacenter has no server");
         let node = server.node().expect("the server has never run");
@@ -229,6 +232,11 @@ impl ScriptedOperator {
         if let Some(stolen) = stolen {
             stolen.claim_promotion(&self.shared, &server.host).await;
         }
+        Ok(())
+    }
+
+    async fn revoke_server_of(&mut self, datacenter: usize, root: KeyId) -> Outcome {
+        self.report_compromised_server(datacenter).await?;
         waits_end::watch(&mut self.status, |status| is_replaced(status, root)).await?;
 
         // A certificate that its agent cannot renew keeps the root in the trust bundle.
@@ -248,10 +256,10 @@ impl ScriptedOperator {
     }
 }
 
-fn has_root(status: &CaStatus, id: KeyId) -> bool {
+pub(super) fn has_root(status: &CaStatus, id: KeyId) -> bool {
     status.roots.iter().any(|root| root.id == id.to_string())
 }
 
-fn is_replaced(status: &CaStatus, id: KeyId) -> bool {
+pub(super) fn is_replaced(status: &CaStatus, id: KeyId) -> bool {
     status.active_root().is_some_and(|root| root.id != id.to_string())
 }
