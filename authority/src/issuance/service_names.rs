@@ -2,6 +2,8 @@
 //! Each name belongs to exactly one service across all datacenters. A service can also have one common name, which is
 //! owned like the DNS name with the same text. [`LeafName`] lists the other entries of a service's record.
 
+mod host_index;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
@@ -14,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
+use self::host_index::HostIndex;
 use crate::{
     id::{FeatureLevel, Revision},
     levels::{COMMON_NAMES, EXTENDED_NAMES},
@@ -176,7 +179,12 @@ impl AssignedNames {
 
     /// Returns whether the record can be deleted, because it has no names and all its released names have expired.
     pub(crate) fn is_obsolete(&self, now: Timestamp) -> bool {
-        self.names.is_empty() && self.released.values().all(|until| *until <= now)
+        self.obsolete_at().is_some_and(|obsolete_at| obsolete_at <= now)
+    }
+
+    /// Returns the time from which the record is obsolete, or `None` while it has names.
+    fn obsolete_at(&self) -> Option<Timestamp> {
+        self.names.is_empty().then(|| self.released.values().copied().max().unwrap_or_default())
     }
 }
 
@@ -187,6 +195,12 @@ pub struct NamedServices {
     /// The owner of each [`LeafName::host`].
     owners: OrdMap<String, ServiceNamesKey>,
     by_change: OrdSet<(Revision, ServiceNamesKey)>,
+    by_host: HostIndex,
+    /// The records without names, by [`AssignedNames::obsolete_at`].
+    by_expiry: OrdSet<(Timestamp, ServiceNamesKey)>,
+    /// The records that have a DNS suffix.
+    delegations: OrdSet<ServiceNamesKey>,
+    namespace_counts: OrdMap<String, usize>,
 }
 
 impl NamedServices {
@@ -197,6 +211,15 @@ impl NamedServices {
         for name in record.names.iter().filter(|name| name.is_exclusive()) {
             self.owners.insert(name.host().into(), key);
         }
+        if let Some(obsolete_at) = record.obsolete_at() {
+            self.by_expiry.insert((obsolete_at, key));
+        }
+        if record.names.iter().any(|name| name.as_suffix().is_some()) {
+            self.delegations.insert(key);
+        }
+
+        *self.namespace_counts.entry(record.service.namespace().into()).or_default() += 1;
+        self.by_host.insert(key, &record);
         self.by_change.insert((record.modified, key));
         self.by_key.insert(key, record);
     }
@@ -210,6 +233,17 @@ impl NamedServices {
                 self.owners.remove(name.host());
             }
         }
+        if let Some(obsolete_at) = removed.obsolete_at() {
+            self.by_expiry.remove(&(obsolete_at, key));
+        }
+
+        let namespace = removed.service.namespace();
+        if let Some(count) = self.namespace_counts.remove(namespace).filter(|count| *count > 1) {
+            self.namespace_counts.insert(namespace.into(), count - 1);
+        }
+
+        self.delegations.remove(&key);
+        self.by_host.remove(key, &removed);
         self.by_change.remove(&(removed.modified, key));
 
         Some(removed)
@@ -239,7 +273,7 @@ impl NamedServices {
 
     /// Returns the namespaces that have DNS suffixes.
     pub fn delegated_namespaces(&self) -> impl Iterator<Item = Name> {
-        let holders = self.all().filter(|record| record.names.iter().any(|name| name.as_suffix().is_some()));
+        let holders = self.delegations.iter().filter_map(|key| self.by_key.get(key));
         holders.filter_map(|record| Name::parse_namespace(record.service.namespace()).ok())
     }
 
@@ -250,7 +284,7 @@ impl NamedServices {
         service: &'a Name,
         name: &'a LeafName,
     ) -> impl Iterator<Item = (&'a Name, &'a LeafName)> {
-        let others = self.all().filter(move |record| record.service != *service);
+        let others = self.possibly_overlapping(name).filter(move |record| record.service != *service);
         let entries = others.flat_map(|record| record.names.iter().map(move |entry| (&record.service, entry)));
 
         entries.filter(move |(owner, entry)| {
@@ -276,12 +310,30 @@ impl NamedServices {
         is_candidate: impl Fn(&Name) -> bool,
         now: Timestamp,
     ) -> Option<(&Arc<AssignedNames>, Timestamp)> {
-        let others = self.by_key.values().filter(|record| is_candidate(&record.service));
+        let others = self.possibly_overlapping(name).filter(|record| is_candidate(&record.service));
         let released = others.flat_map(|record| {
             let overlapping = record.released.iter().filter(|(other, _)| other.overlaps(name));
             overlapping.map(move |(_, until)| (record, *until))
         });
         released.filter(|(_, until)| *until > now).max_by_key(|(_, until)| *until)
+    }
+
+    /// Returns at least the records with a current or released entry that overlaps `name`. They are ordered by key,
+    /// because a rejection names the first conflict, and must be the same in every release.
+    fn possibly_overlapping<'a>(&'a self, name: &LeafName) -> impl Iterator<Item = &'a Arc<AssignedNames>> + use<'a> {
+        self.by_host.candidates(name).into_iter().filter_map(|key| self.by_key.get(&key))
+    }
+
+    /// Returns the records that can be deleted, ordered by key.
+    pub(crate) fn obsolete(&self, now: Timestamp) -> impl Iterator<Item = &Arc<AssignedNames>> {
+        let expired = self.by_expiry.iter().take_while(|(obsolete_at, _)| *obsolete_at <= now);
+        let keys: BTreeSet<_> = expired.map(|(_, key)| key).collect();
+        keys.into_iter().filter_map(|key| self.by_key.get(key))
+    }
+
+    /// Returns the number of records in a namespace, including obsolete ones.
+    pub(crate) fn count_in(&self, namespace: &str) -> usize {
+        self.namespace_counts.get(namespace).copied().unwrap_or_default()
     }
 
     /// Returns all records, ordered by key.
@@ -304,3 +356,6 @@ impl NamedServices {
         self.by_key.len()
     }
 }
+
+#[cfg(test)]
+mod tests;

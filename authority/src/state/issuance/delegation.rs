@@ -76,15 +76,16 @@ impl IssuanceState {
     }
 
     fn check_namespace_share(&self, namespace: &str, now: Timestamp) -> Result<(), Rejection> {
-        let records = || self.named_services.all().filter(|record| !record.is_obsolete(now));
+        let obsolete: Vec<_> = self.named_services.obsolete(now).collect();
 
-        let own = records().filter(|record| record.service.namespace() == namespace).count();
+        let own_obsolete = obsolete.iter().filter(|record| record.service.namespace() == namespace).count();
+        let own = self.named_services.count_in(namespace) - own_obsolete;
         check::has_capacity("services with DNS names in one namespace", own, share(NAMED_SERVICES_MAX))?;
 
         let unreserved = NAMED_SERVICES_MAX - reserve(NAMED_SERVICES_MAX);
         check::has_capacity(
             "services with DNS names (the rest is reserved for operators)",
-            records().count(),
+            self.named_services.count() - obsolete.len(),
             unreserved,
         )
     }

@@ -205,7 +205,7 @@ impl IssuanceState {
 
     /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
     pub(in crate::state) fn prune_released_names(&mut self, change: &mut ApplyContext) {
-        let obsolete = self.named_services.all().filter(|record| record.is_obsolete(change.expiry_cutoff));
+        let obsolete = self.named_services.obsolete(change.expiry_cutoff);
         let obsolete: Vec<ServiceNamesKey> = obsolete.map(|record| record.key()).collect();
         for key in obsolete {
             self.remove_service_names(change, key);
