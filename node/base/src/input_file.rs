@@ -81,9 +81,18 @@ pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     let text = match bytes {
         [0xff, 0xfe, ..] | [1..=u8::MAX, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] => decode_utf16(bytes, u16::from_be_bytes),
-        _ => str::from_utf8(bytes).ok().and_then(|text| normalize(text.chars().map(Some), text.len())),
+        _ => str::from_utf8(bytes).ok().and_then(normalize_utf8),
     };
     text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 or UTF-16 text; save it as UTF-8"))
+}
+
+fn normalize_utf8(text: &str) -> Option<Zeroizing<String>> {
+    // Most files need no change, and a search for one character is much faster than rewriting them.
+    if !['\0', '\r', BYTE_ORDER_MARK].into_iter().any(|character| text.contains(character)) {
+        return Some(Zeroizing::new(text.to_owned()));
+    }
+
+    normalize(text.chars().map(Some), text.len())
 }
 
 fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<String>> {

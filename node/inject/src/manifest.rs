@@ -8,6 +8,7 @@ mod documents;
 mod error;
 mod parse;
 mod scalar;
+mod screening;
 mod tree;
 mod workloads;
 mod write;
@@ -30,6 +31,8 @@ pub struct InjectedManifest {
 
 /// Patches the annotated pods and pod templates in YAML or JSON text with LF line endings.
 pub fn inject(text: &str, settings: &Settings) -> Result<InjectedManifest, ManifestError> {
+    screening::refuse_huge_lists(text)?;
+
     let mut manifest = InjectedManifest { yaml: String::new(), warnings: Vec::new() };
     let mut patcher = WorkloadPatcher::new(settings);
     let mut budget = MemoryBudget::default();

@@ -185,3 +185,20 @@ fn alias_expansion_and_nesting_are_bounded() {
     assert!(matches!(problem(&through_alias), ManifestProblem::TooDeep));
     assert!(inject(&format!("{{\"a\": {}}}", nested(100_000, "1")), &settings()).is_err());
 }
+
+/// Each list has a syntax error, which the parser would report instead.
+#[test]
+fn a_huge_list_is_refused_without_parsing_it() {
+    let items = "1,".repeat(5 << 20);
+
+    for (text, expected) in [
+        (format!("# A comment\n[@{items}]"), "line 1: the document is not a Kubernetes object"),
+        (format!("a: 1\n---\n- @{items}"), "line 3: the document is not a Kubernetes object"),
+        (format!("kind: List\nitems: [@{items}]"), "line 2: the parsed input exceeds"),
+    ] {
+        let message = inject(&text, &settings()).unwrap_err().to_string();
+        assert!(message.starts_with(expected), "{message}");
+    }
+
+    assert!(screening::refuse_huge_lists(&format!("list: [1]\ncsv: {items}")).is_ok());
+}
