@@ -1,12 +1,14 @@
-//! The agent's single connection to a server. One stream carries updates to the trust bundle and the tokens, and
+//! The agent's main connection to a server. One stream carries updates to the trust bundle and the tokens, and
 //! signing requests share the connection. The agent switches servers if the current one stops responding, shuts down,
 //! loses its leader, or cannot sign.
 //!
 //! Start at [`ServerLink::run`], which tries the servers in random order. `session` drives one open stream, and
-//! `failover` looks for another server when a signing request fails.
+//! `failover` looks for another server when a signing request fails. `reads` opens additional connections for
+//! forwarded reads.
 
 mod failover;
 mod lists;
+mod reads;
 mod rejection;
 mod session;
 
@@ -61,8 +63,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-pub use self::rejection::AgentRejected;
-use self::{failover::SearchBackoff, lists::DeltaFallback};
+use self::{failover::SearchBackoff, lists::DeltaFallback, reads::ReadChannels};
+pub use self::{reads::ChannelLease, rejection::AgentRejected};
 use crate::{
     data_directory::ServerContacts,
     state_cache::{StateCache, Topic},
@@ -121,6 +123,7 @@ pub struct ServerLink {
     current: watch::Sender<Option<Connection>>,
     search_backoff: tokio::sync::Mutex<SearchBackoff>,
     delta_fallback: DeltaFallback,
+    reads: ReadChannels,
     log_limiter: LogLimiter,
     /// Counts the times that the agent has resumed from a suspension. Each one closes the current stream.
     resumptions: watch::Sender<u64>,
@@ -160,6 +163,7 @@ impl ServerLink {
             current,
             search_backoff: tokio::sync::Mutex::default(),
             delta_fallback: DeltaFallback::default(),
+            reads: ReadChannels::default(),
             log_limiter: LogLimiter::default(),
             resumptions,
         }

@@ -28,7 +28,7 @@ use tower::util::MapResponseLayer;
 
 pub use self::formation::routes_of_empty_server;
 use self::{
-    agents::{AgentsService, authenticate_agent, response_body::install_stream_body},
+    agents::{AgentsService, identify_agent, response_body::install_stream_body},
     certificates::CertificatesService,
     cluster::ClusterService,
     federation::FederationService,
@@ -92,7 +92,7 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
     // Authenticate the agent before decoding, so that only agents can make the server allocate such large messages.
     let auth_context = context.clone();
     let calls = InterceptedService::new(calls, move |request: Request<()>| {
-        authenticate_agent(&request, &auth_context)?;
+        identify_agent(&request, &auth_context)?;
         Ok(request)
     });
 

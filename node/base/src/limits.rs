@@ -1,6 +1,7 @@
 //! The mechanisms with which a feature keeps one tenant from exhausting a shared resource. The feature supplies the
 //! keys, the limits and the error.
 
+mod fair_counter;
 mod keyed_counter;
 mod keyed_semaphore;
 mod rate_limiter;
@@ -8,6 +9,7 @@ mod rate_limiter;
 use std::net::{IpAddr, Ipv6Addr};
 
 pub use self::{
+    fair_counter::{FairCounter, FairPermit},
     keyed_counter::{CounterPermit, KeyedCounter, LimitReached},
     keyed_semaphore::{KeyedSemaphore, KeyedSemaphorePermit},
     rate_limiter::RateLimiter,

@@ -10,6 +10,10 @@ pub const BOOTSTRAP_SECRET: &str = "x-carrack-bootstrap-secret";
 pub const INDEX: &str = "x-consul-index";
 /// The content hash that the client passes to its next hash-based blocking query.
 pub const CONTENT_HASH: &str = "x-consul-contenthash";
+/// The age of a stale read's data, in milliseconds.
+pub const LAST_CONTACT: &str = "x-consul-lastcontact";
+/// Whether the responding server is in contact with a leader.
+pub const KNOWN_LEADER: &str = "x-consul-knownleader";
 /// Whether a list omits entries that the caller may not read.
 pub const FILTERED: &str = "x-consul-results-filtered-by-acls";
 /// The kinds of [`Omission`](crate::omission::Omission) in a filtered list, separated by commas, or `none`.

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::value::is_default;
 
-/// A node in Consul's format. A token without `agent:read` gets only `Config.Datacenter`.
+/// A node in Consul's format. A token without `agent:read` gets only `Config.Datacenter`, and `Config.NodeName`
+/// if it may register a service.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct AgentSelf {
@@ -30,10 +31,10 @@ pub struct AgentSelfConfig {
     /// The name of the primary datacenter. Omitted if the token lacks `agent:read`.
     #[serde(skip_serializing_if = "is_default")]
     pub primary_datacenter: Option<String>,
-    /// The name of the responding server or agent. Omitted if the token lacks `agent:read`.
+    /// The name of the responding server or agent. Omitted if the token has neither `agent:read` nor `service:write`.
     #[serde(skip_serializing_if = "is_default")]
     pub node_name: Option<String>,
-    /// Only servers have a node ID.
+    /// A server's Raft node ID, or the `ID` of an agent's node in the catalog. Omitted if the token lacks `agent:read`.
     #[serde(rename = "NodeID", skip_serializing_if = "is_default")]
     pub node_id: Option<String>,
     /// `true` for a server, and `false` for an agent. Omitted if the token lacks `agent:read`.

@@ -1,6 +1,9 @@
 //! The state and services that the HTTP and gRPC handlers of one server share.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use carrack_authority::{
     id::NodeId,
@@ -8,11 +11,14 @@ use carrack_authority::{
     spiffe::{Name, TrustDomain},
     time::Timestamp,
 };
-use carrack_base::{data_directory::DataDirectory, keys::server_keys::ServerKeys, telemetry::metrics::Metrics};
+use carrack_base::{data_directory::DataDirectory, keys::server_keys::ServerKeys, log, telemetry::metrics::Metrics};
 use carrack_integrations::provider::{BuiltinProvider, Providers};
 use carrack_ports::Entropy;
 use carrack_raft::{ReadError, Replica};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use uuid::Uuid;
 
 use crate::{
@@ -20,6 +26,10 @@ use crate::{
     federation::FederationContext, https_certificate::HttpsCertificate, issuance::IssuanceContext,
     key_encryption::KeyEncryption, service::login::LoginContext, settings::Settings, status::StatusContext,
 };
+
+/// The timeout of each attempt to catch up after the start, and the delay before the next one.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The identity of this server and of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,5 +133,22 @@ impl ServerContext {
             self.cluster.has_caught_up.store(true, Ordering::Release);
         }
         Ok(())
+    }
+
+    /// Catches up as soon as there is a leader. If this were left to the first request that needs it, the quorum could
+    /// be lost by then, and the server could not serve stale reads.
+    pub async fn catch_up_after_start(self: Arc<Self>) {
+        let attempts = async {
+            while self.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.is_err() {
+                sleep(CATCH_UP_RETRY_DELAY).await;
+            }
+            log::info!("this server has caught up with the leader");
+        };
+
+        let mut stopped = self.stopped.clone();
+        tokio::select! {
+            () = attempts => {}
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+        }
     }
 }

@@ -2,3 +2,4 @@
 
 pub mod denial_history;
 pub mod metrics_task;
+mod service_health;

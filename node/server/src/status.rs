@@ -7,6 +7,7 @@ pub mod alerts;
 pub mod capacity;
 pub(crate) mod causes;
 pub mod federation;
+mod gateways;
 mod integration_problems;
 pub(crate) mod lagging_parties;
 pub mod lingering_leaves;
@@ -35,7 +36,7 @@ use carrack_client::status::{
     RootSummary, StatusResponse, UpgradeStatus,
 };
 
-use self::{replica::ReplicaSummary, reports::Reports};
+use self::{gateways::GatewayWatcher, replica::ReplicaSummary, reports::Reports};
 use crate::{
     cluster::quorum_check::name as server_name,
     context::ServerContext,
@@ -59,6 +60,7 @@ pub struct StatusContext {
     pub denied_connections: DenialHistory,
     /// The API requests that this server has denied recently.
     pub denied_requests: DenialHistory,
+    pub gateway_watcher: GatewayWatcher,
 }
 
 pub fn read(context: &ServerContext, state: &State) -> StatusResponse {

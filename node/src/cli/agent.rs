@@ -201,6 +201,7 @@ impl AgentArgs {
             http_connections,
             http_names,
             staleness_max,
+            blocking_queries_max: config.blocking_queries_max,
             leaf_key_kind,
             has_short_chains: config.has_short_chains,
             servers,

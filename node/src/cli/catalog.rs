@@ -1,6 +1,8 @@
 //! `carrack service list`: shows the registered services, or the instances of one service.
 
-use carrack_authority::spiffe::Name;
+use std::time::Duration;
+
+use carrack_authority::{spiffe::Name, time::format_short_duration};
 use carrack_client::{
     Preserved, Response,
     catalog::{InstanceSummary, ServiceSummary},
@@ -22,10 +24,24 @@ pub struct ListArgs {
     /// Show the instances of this service; default: count the instances of every service
     #[arg(value_name = "SERVICE")]
     pub service: Option<ServiceArg>,
+    /// Read one server's local state, which may be stale; default: only after waiting for a leader in vain
+    #[arg(long)]
+    pub stale: bool,
 }
 
 impl ListArgs {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        if !self.stale {
+            match self.print(client, output).await {
+                Err(CliError::Refused { status: 503, .. }) => {}
+                result => return result,
+            }
+        }
+
+        self.print(&client.with_stale_reads(), output).await
+    }
+
+    async fn print(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match &self.service {
             Some(service) => print_instances(&service.resolve(client).await?, client, output).await,
             None => print_services(client, output).await,
@@ -35,6 +51,7 @@ impl ListArgs {
 
 async fn print_services(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let services: Response<Vec<Preserved<ServiceSummary>>> = client.list_as(LIST_SERVICES.request()).await?;
+    note_staleness(&services, output);
     explain_missing_rows(&services, output);
 
     if output.format() == Format::Json {
@@ -59,6 +76,7 @@ async fn print_instances(service: &Name, client: &Client, output: &mut Output<'_
     let client = client.in_namespace(service.namespace());
     let request = LIST_SERVICE_INSTANCES.request().variable(service.local());
     let instances: Response<Vec<Preserved<InstanceSummary>>> = client.list_as(request).await?;
+    note_staleness(&instances, output);
     explain_missing_rows(&instances, output);
 
     if output.format() == Format::Json {
@@ -83,6 +101,18 @@ fn describe_failures(instance: &InstanceSummary) -> Option<String> {
 
     let failures: Vec<_> = checks.chain(disconnection).collect();
     (!failures.is_empty()).then(|| failures.join(", "))
+}
+
+fn note_staleness<T>(rows: &Response<T>, output: &mut Output<'_>) {
+    if rows.header(header::KNOWN_LEADER).is_none_or(|is_known| is_known != "false") {
+        return;
+    }
+
+    let milliseconds = rows.header(header::LAST_CONTACT).and_then(|text| text.parse().ok()).unwrap_or_default();
+    output.note(&format!(
+        "this list is stale: the server has no leader, and its state was last updated {} ago",
+        format_short_duration(Duration::from_millis(milliseconds))
+    ));
 }
 
 fn explain_missing_rows<T>(rows: &Response<Vec<T>>, output: &mut Output<'_>) {

@@ -56,6 +56,7 @@ pub struct Client {
     token_source: TokenSource,
 
     sends_namespace: bool,
+    allows_stale_reads: bool,
     /// The datacenter that `--dc` selects.
     datacenter: Option<Name>,
 }
@@ -71,6 +72,7 @@ impl Client {
             connection,
             token_source: TokenSource::Settings,
             sends_namespace: true,
+            allows_stale_reads: false,
             datacenter: None,
         })
     }
@@ -109,6 +111,12 @@ impl Client {
     pub fn in_namespace(&self, namespace: &str) -> Self {
         let connection = Connection { namespace: Some(namespace.to_owned()), ..self.connection.clone() };
         Self { connection, sends_namespace: true, ..self.clone() }
+    }
+
+    /// Returns a copy of this client whose reads, including its lookups of namespaces, work without a quorum.
+    #[must_use]
+    pub fn with_stale_reads(&self) -> Self {
+        Self { allows_stale_reads: true, ..self.clone() }
     }
 
     /// Has the server forward every request to `datacenter`, except those that name a datacenter themselves.
@@ -184,6 +192,7 @@ impl Client {
     pub async fn send_raw<R>(&self, request: Request<R>) -> Result<Response<()>, CliError> {
         let names_datacenter = request.query.iter().any(|(name, _)| *name == DATACENTER.name);
         let request = request.optional(DATACENTER.name, self.datacenter.as_ref().filter(|_| !names_datacenter));
+        let request = request.flag("stale", self.allows_stale_reads);
 
         let description = request.describe();
         let namespace = self.connection.namespace.clone().filter(|_| self.sends_namespace);

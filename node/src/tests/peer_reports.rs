@@ -39,6 +39,7 @@ async fn each_field_of_a_peers_report_has_its_code_and_its_position() {
         supplied_certificate_expiring: on server peer, supplied_certificate_problem
         agent_files_failing: on server peer, agent_files_problem
         catalog_outdated: on server peer, catalog_problem
+        gateway_missing: on server peer, gateway_problem
         server_not_issuing: on server peer, issuing_problem"#]]
     .assert_eq(&problems.join("\n"));
 }
@@ -51,7 +52,7 @@ async fn each_problem_of_a_peer_is_truncated() {
 
     let reported = problems.iter().filter_map(|problem| problem.split_once("on server peer, "));
     let lengths: Vec<usize> = reported.map(|(_, text)| text.len()).collect();
-    assert_eq!(lengths, [2048; 15]);
+    assert_eq!(lengths, [2048; 16]);
 }
 
 #[tokio::test]
@@ -90,6 +91,7 @@ fn full_report(text: fn(&str) -> String) -> ReportResponse {
         refused_promotion_problem: Some(text("refused_promotion_problem")),
         exposed_wrapping_key_problem: Some(text("exposed_wrapping_key_problem")),
         catalog_problem: Some(text("catalog_problem")),
+        gateway_problem: Some(text("gateway_problem")),
         stalled_disk_problem: Some(text("stalled_disk_problem")),
     }
 }

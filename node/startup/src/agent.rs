@@ -124,6 +124,8 @@ pub struct AgentOptions {
     pub http_names: Vec<String>,
     /// How long the agent serves cached data after its last contact with a server. `None` means no limit.
     pub staleness_max: Option<Duration>,
+    /// The maximum number of concurrent blocking queries that the agent forwards.
+    pub blocking_queries_max: usize,
     pub leaf_key_kind: carrack_authority::key::KeyKind,
     /// Whether the chain of each leaf ends at its issuer.
     pub has_short_chains: bool,
@@ -288,7 +290,7 @@ impl Agent {
             metrics: metrics.clone(),
             entropy: ports.entropy.clone(),
             link: link.clone(),
-            forwarding: agent_api::forwarding::concurrency_limits(),
+            forwarding: agent_api::forwarding::concurrency_limits(options.blocking_queries_max),
             http_names: options.http_names.clone(),
             staleness_max: options.staleness_max,
             traffic: Traffic::default(),

@@ -315,6 +315,7 @@ pub(super) fn start_streams(
     let replica = &context.replica;
     let stopped = &context.stopped;
 
+    tasks.spawn(context.clone().catch_up_after_start());
     tasks.spawn(reports::exchange::run(context.clone(), channels.clone()));
     let to_primary = Arc::new(PrimaryWanClient(channels));
     tasks.spawn(replicate_from_primary(replica.clone(), log, to_primary, senders.secondary, stopped.clone()));

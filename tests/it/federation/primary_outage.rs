@@ -317,6 +317,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> a
         http: Some(http),
         https: None,
         http_connections: None,
+        blocking_queries_max: carrack_base::config::agent::BLOCKING_QUERIES_DEFAULT,
         http_names: Vec::new(),
         staleness_max: None,
         advertise_address: None,

@@ -1,6 +1,7 @@
 //! Service discovery: proxies register their services in the catalog, and connect to their upstreams by name.
 
 mod agent_routes;
+mod blocking_queries;
 mod catalog_routes;
 mod deregistration;
 mod gateways;
@@ -11,3 +12,5 @@ mod permissions;
 mod queries;
 mod query_routes;
 mod sidecars;
+mod stale_reads;
+mod visibility;

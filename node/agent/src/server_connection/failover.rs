@@ -78,15 +78,7 @@ impl ServerLink {
         F: Future<Output = Result<T, Status>>,
     {
         for server in self.shuffled_servers().into_iter().filter(|server| server != failed) {
-            let channel = match timeout(DIAL_TIMEOUT, self.dial(&server)).await {
-                Ok(Ok(channel)) => channel,
-                // `dial` has already reported the error.
-                Ok(Err(_)) => continue,
-                Err(_) => {
-                    self.report_connection_failure(&server, "unreachable", "the connection timed out");
-                    continue;
-                }
-            };
+            let Some(channel) = self.dial_briefly(&server).await else { continue };
 
             match send(channel.clone()).await {
                 Ok(response) => return Some((Connection { server, channel }, response)),
@@ -96,6 +88,17 @@ impl ServerLink {
             }
         }
         None
+    }
+
+    /// Connects to a server for a request that can also use another one. Reports a failure, and then returns `None`.
+    pub(super) async fn dial_briefly(&self, server: &str) -> Option<Channel> {
+        let Ok(dialed) = timeout(DIAL_TIMEOUT, self.dial(server)).await else {
+            self.report_connection_failure(server, "unreachable", "the connection timed out");
+            return None;
+        };
+
+        // `dial` has already reported its error.
+        dialed.ok()
     }
 
     /// Makes `signer` the current server, unless the agent has already switched away from the failed one. The stream

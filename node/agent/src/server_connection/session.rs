@@ -184,6 +184,7 @@ impl Session<'_> {
                     // Request leaves from a server only after it has sent the trust bundle that verifies them.
                     let connection = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
                     self.link.current.send_modify(|current| *current = current.take().or(Some(connection)));
+                    self.link.prefer_for_reads(self.server);
                 }
             }
             (Update::Crl(crl), _) => self.add_changed_crl(crl_from_wire(&crl).map_err(|error| unreadable(&error))?)?,

@@ -208,8 +208,19 @@ pub(super) fn agent_process_id(metadata: &MetadataMap) -> u64 {
     hex.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or_default()
 }
 
-/// Returns the agent whose key the client presented in the TLS handshake.
+/// Like [`identify_agent`], and protects the connection from eviction.
 pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContext) -> Result<Arc<Agent>, Status> {
+    let agent = identify_agent(request, context)?;
+
+    if let Some(peer) = request.extensions().get::<PeerIdentity>() {
+        peer.slot.mark_authenticated();
+    }
+    Ok(agent)
+}
+
+/// Returns the agent whose key the client presented in the TLS handshake. A connection that only forwards requests
+/// stays evictable, so that it cannot keep another agent from connecting to a full port.
+pub(super) fn identify_agent<T>(request: &Request<T>, context: &ServerContext) -> Result<Arc<Agent>, Status> {
     let peer = request.extensions().get::<PeerIdentity>();
     let key = peer.and_then(|peer| peer.agent_key);
     let key = key.ok_or_else(|| Status::unauthenticated("the client did not present an agent certificate"))?;
@@ -217,11 +228,6 @@ pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContex
 
     let state = &context.replica.state().state;
     let agent = state.cluster().agent_by_key(&key);
-    if let Some(peer) = peer
-        && agent.is_some()
-    {
-        peer.slot.mark_authenticated();
-    }
 
     agent.cloned().ok_or_else(|| {
         let claimed_name = request.metadata().get(NODE_KEY).and_then(|value| value.to_str().ok());

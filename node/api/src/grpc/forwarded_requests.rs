@@ -1,10 +1,10 @@
 //! Serves the HTTP requests that agents forward because they cannot handle them locally. The server responds as it does
 //! on its HTTPS listener. Only the client's own token authorizes a request: the forwarding agent adds no permissions.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use async_stream::stream;
-use axum::Router;
+use axum::{Router, http::HeaderMap};
 use carrack_authority::text::stable_text::RATE_LIMITED;
 use carrack_proto::{
     agent::{CallRequest, CallResponse, calls_server},
@@ -12,7 +12,7 @@ use carrack_proto::{
 };
 use carrack_server::{
     agent_feed::pod_quota::{PodLimits, PodQuota},
-    federation::forwarding::{request_from_wire, response_to_wire},
+    federation::forwarding::{ForwardedRequest, request_from_wire, response_to_wire},
 };
 use tokio::{
     sync::{Semaphore, watch},
@@ -20,20 +20,21 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::agents::{authenticate_agent, pod_restrictions::pod_of};
+use super::agents::{identify_agent, pod_restrictions::pod_of};
 use crate::{
     audited_rpc::peer_address,
     http,
     http::{
         ApiState, Listener,
+        agent_api::forwarded_request::is_read,
         forwarding::inbound::{Forwarder, handle_forwarded},
+        request::parameters::Parameters,
         serve::DRAIN_TIMEOUT,
     },
     rpcs::{RpcStream, rpcs},
 };
 
-/// The maximum number of concurrent forwarded requests from all agents. Each may be a blocking query that lasts
-/// minutes, and uses about 10 KiB.
+/// The maximum number of concurrent forwarded requests of each kind from all agents. Each uses about 10 KiB.
 const FORWARDED_REQUESTS_MAX: usize = 16_384;
 const POD_REQUESTS: PodLimits = PodLimits {
     resource: "forwarded requests",
@@ -41,26 +42,56 @@ const POD_REQUESTS: PodLimits = PodLimits {
     per_namespace: FORWARDED_REQUESTS_MAX / 8,
     total: FORWARDED_REQUESTS_MAX / 2,
 };
+const POD_BLOCKING_QUERIES: PodLimits = PodLimits { resource: "blocking queries", per_pod: 512, ..POD_REQUESTS };
 
 /// The implementation of the `AgentCallsService` gRPC service for agents.
 pub(super) struct AgentCallsService {
     api_state: Arc<ApiState>,
     router: Router,
+    /// Blocking queries last minutes, so they must not use the permits of logins and signing requests.
+    blocking: RequestPool,
+    non_blocking: RequestPool,
+    stopped: watch::Receiver<bool>,
+}
+
+struct RequestPool {
     permits: Arc<Semaphore>,
     pod_quota: PodQuota,
-    stopped: watch::Receiver<bool>,
+}
+
+impl RequestPool {
+    fn new(pod_limits: PodLimits) -> Self {
+        Self { permits: Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX)), pod_quota: PodQuota::new(pod_limits) }
+    }
 }
 
 impl AgentCallsService {
     pub(super) fn new(api_state: Arc<ApiState>, stopped: watch::Receiver<bool>) -> Self {
         let router = http::router(&api_state, Listener::Agents);
-        Self {
-            api_state,
-            router,
-            permits: Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX)),
-            pod_quota: PodQuota::new(POD_REQUESTS),
-            stopped,
+        let blocking = RequestPool::new(POD_BLOCKING_QUERIES);
+        Self { api_state, router, blocking, non_blocking: RequestPool::new(POD_REQUESTS), stopped }
+    }
+
+    /// An agent without a current server sends reads to any server. Apply the conditions for opening a stream, so that
+    /// the agent does not serve the empty or outdated state of a server that has just started.
+    fn check_current(&self) -> Result<(), Status> {
+        let context = &self.api_state.context;
+        if !context.cluster.has_caught_up.load(Ordering::Acquire) {
+            return Err(Status::unavailable("this server has just started and has not caught up with the leader yet"));
         }
+
+        match context.hold_reason(&context.replica.state().state) {
+            Some(reason) => Err(Status::unavailable(reason)),
+            None => Ok(()),
+        }
+    }
+
+    /// An invalid request counts as not blocking, because the router refuses it immediately.
+    fn pool_for(&self, request: &ForwardedRequest) -> &RequestPool {
+        let Ok(uri) = request.path_and_query.parse() else { return &self.non_blocking };
+        let parameters = Parameters::read(&uri, &HeaderMap::new(), self.api_state.context.identity.datacenter.as_str());
+
+        if parameters.is_ok_and(|parameters| parameters.is_blocking()) { &self.blocking } else { &self.non_blocking }
     }
 }
 
@@ -75,16 +106,19 @@ impl calls_server::Calls for AgentCallsService {
 
 impl AgentCallsService {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<RpcStream<CallResponse>>, Status> {
-        let permit = self.permits.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
-
-        let agent = authenticate_agent(&request, &self.api_state.context)?;
+        let agent = identify_agent(&request, &self.api_state.context)?;
         let pod = pod_of(&agent, &self.api_state.context)?;
-        let pod_permit = self.pod_quota.try_acquire(pod.as_ref())?;
 
         let forwarder = Forwarder::Agent(agent.node.clone(), peer_address(&request));
         let forwarded = call_from_wire(request.get_ref()).and_then(request_from_wire);
         let forwarded = forwarded.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if is_read(&forwarded) {
+            self.check_current()?;
+        }
+
+        let pool = self.pool_for(&forwarded);
+        let permit = pool.permits.clone().try_acquire_owned().map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
+        let pod_permit = pool.pod_quota.try_acquire(pod.as_ref())?;
 
         let api_state = self.api_state.clone();
         let router = self.router.clone();

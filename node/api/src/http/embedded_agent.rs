@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{
     error::HttpError,
     operator::{
-        agent_self::{MemberStatus, datacenter_only, describe, gossip_member},
+        agent_self::{MemberStatus, SelfId, describe, describe_briefly, gossip_member},
         raft,
     },
     request::{
@@ -139,7 +139,8 @@ pub(crate) async fn agent_self(request: RequestContext) -> Reply<AgentSelf> {
     let view = request.local_view()?;
     let own = &request.api_state.context.identity;
     if view.caller.require(RequiredPermission::AgentRead(&own.name), view.state()).is_err() {
-        return request.json(&datacenter_only(&own.datacenter));
+        let authorizer = view.state().authorizer(view.token()?);
+        return request.json(&describe_briefly(&own.datacenter, &own.name, &authorizer));
     }
 
     let state = view.state();
@@ -151,7 +152,7 @@ pub(crate) async fn agent_self(request: RequestContext) -> Reply<AgentSelf> {
 
     let primary = state.cluster().primary().unwrap_or(&own.datacenter).to_string();
     let stats = [("consul", server_stats(&summary, state)), ("raft", raft_stats(&summary))];
-    request.json(&describe(&own.datacenter, primary, Some(own.node), member, stats))
+    request.json(&describe(&own.datacenter, primary, SelfId::Server(own.node), member, stats))
 }
 
 fn server_stats(summary: &ReplicaSummary, state: &State) -> BTreeMap<&'static str, String> {

@@ -15,8 +15,8 @@ use super::{error::HttpError, request::parameters::Consistency};
 
 /// The header with the index that the client passes to its next blocking query.
 pub const INDEX: HeaderName = HeaderName::from_static(names::INDEX);
-const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
-const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
+const KNOWN_LEADER: HeaderName = HeaderName::from_static(names::KNOWN_LEADER);
+const LAST_CONTACT: HeaderName = HeaderName::from_static(names::LAST_CONTACT);
 const EFFECTIVE_CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
 const FILTERED: HeaderName = HeaderName::from_static(names::FILTERED);
 const OMITTED: HeaderName = HeaderName::from_static(names::OMITTED);

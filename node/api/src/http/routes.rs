@@ -343,8 +343,8 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .audited("query.create")
             .scoped()
             .needs(&["query:write"]),
-        route(&LIST_QUERIES, AnyToken, query::definitions::list).any_namespace(),
-        route(&READ_QUERY, AnyToken, query::definitions::read).any_namespace().needs(&["query:read"]),
+        route(&LIST_QUERIES, AnyToken, query::definitions::list).after_catch_up().any_namespace(),
+        route(&READ_QUERY, AnyToken, query::definitions::read).after_catch_up().any_namespace().needs(&["query:read"]),
         route(&UPDATE_QUERY, AnyToken, query::definitions::update)
             .audited("query.update")
             .scoped()

@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_agent::leaf_cache::LeafCache;
-use carrack_authority::{WatchKey, roots::root::Ca};
+use carrack_authority::{WatchKey, access::acl::AccessorId, roots::root::Ca, spiffe::Name};
+use carrack_base::limits::FairCounter;
 use carrack_raft::WATCHERS_MAX;
 use carrack_server::{
     context::ServerContext,
@@ -23,6 +24,11 @@ use super::{
 
 /// Maximum number of concurrent blocking queries without a token. Anyone can send these.
 const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;
+/// Maximum number of concurrent blocking queries with a token. Each needs two watchers, and the server's own tasks
+/// need some too.
+const WAITING_MAX: usize = WATCHERS_MAX / 2 - 1024;
+/// One tenant's share of those queries.
+const WAITING_SHARE: usize = 1024;
 /// Maximum number of concurrent linearizable reads for requests without a token.
 const ANONYMOUS_READS_MAX: usize = 1024;
 /// Maximum number of concurrent lookups of unknown tokens at the leader. Each random UUID that an unauthenticated
@@ -48,6 +54,15 @@ pub enum Listener {
     Peers,
 }
 
+/// The owner of a share of the blocking queries.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tenant {
+    /// A token of the `default` namespace.
+    Token(AccessorId),
+    /// Any other namespace, whose administrator can create more tokens.
+    Namespace(Name),
+}
+
 /// Maximum interval between checks of the cached certificates while the roots and revocations do not change.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -56,6 +71,7 @@ pub struct ApiState {
     pub(crate) context: Arc<ServerContext>,
     pub(crate) leaves: LeafCache,
     pub(crate) lookups: Semaphore,
+    pub(crate) waiting: FairCounter<Tenant>,
     pub(crate) anonymous_waiting: Semaphore,
     pub(crate) anonymous_reads: Semaphore,
     pub(crate) token_lists: TokenListCache,
@@ -73,6 +89,7 @@ impl ApiState {
             context,
             leaves,
             lookups,
+            waiting: FairCounter::new(WAITING_MAX, WAITING_SHARE),
             anonymous_waiting: Semaphore::new(ANONYMOUS_WAITING_MAX),
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
             problems_counted_at: Mutex::default(),

@@ -29,6 +29,11 @@ pub const DEFAULT_SOCKET: &str = "/run/carrack/agent.sock";
 /// on macOS and the BSDs.
 pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
+/// The default of `blocking_queries_max`.
+pub const BLOCKING_QUERIES_DEFAULT: usize = 2048;
+/// The highest value needs 34 of the 100 connections that a server allows for one address.
+const BLOCKING_QUERIES_RANGE: std::ops::RangeInclusive<usize> = 64..=8192;
+
 /// An agent's validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentConfig {
@@ -53,6 +58,8 @@ pub struct AgentConfig {
     pub metrics: Option<SocketAddr>,
     /// How long the agent serves cached data while no server is reachable. `None` means no limit.
     pub staleness_max: Option<Duration>,
+    /// The maximum number of concurrent blocking queries that the agent forwards.
+    pub blocking_queries_max: usize,
     pub leaf_key_kind: KeyKind,
     /// Whether the chain of each leaf ends at its issuer.
     pub has_short_chains: bool,
@@ -111,6 +118,8 @@ impl AgentConfig {
         let http_connections = validate::http_connections(reader);
         let http_names = validate::http_names(reader);
         let staleness_max = validate::agent_staleness_max(reader);
+        let blocking_queries_max =
+            reader.read("blocking_queries_max", "use a whole number from 64 to 8192", parse_blocking_queries_max);
         let socket = socket(reader);
         let files = files::read(reader);
 
@@ -138,6 +147,7 @@ impl AgentConfig {
             http_connections: http_connections?,
             http_names: http_names?,
             staleness_max: staleness_max?,
+            blocking_queries_max: blocking_queries_max?,
             socket: socket?,
             files,
             log: log?,
@@ -149,6 +159,7 @@ impl AgentConfig {
         let mut values = vec![("data_dir", text(&self.data_dir.display()))];
         values.extend(show::addresses(&self.server_addresses).map(|servers| ("server_address", servers)));
         values.push(("staleness_max", show::duration_limit(self.staleness_max)));
+        values.extend(show::connections(Some(self.blocking_queries_max)).map(|limit| ("blocking_queries_max", limit)));
         values.push(("leaf_key_type", text(&self.leaf_key_kind)));
         values.push(("short_chains", toml::Value::Boolean(self.has_short_chains)));
         values.extend(files::to_toml_value(&self.files).map(|files| (files::TABLES, files)));
@@ -193,6 +204,13 @@ fn parse_advertise_address(text: &str) -> Result<IpAddr, &'static str> {
         return Err("proxies connect only to unicast addresses that are not link-local");
     }
     Ok(address)
+}
+
+fn parse_blocking_queries_max(text: &str) -> Result<usize, &'static str> {
+    match text.parse() {
+        Ok(number) if BLOCKING_QUERIES_RANGE.contains(&number) => Ok(number),
+        _ => Err("the value is not a valid limit for blocking queries"),
+    }
 }
 
 fn parse_leaf_key_type(text: &str) -> Result<KeyKind, String> {

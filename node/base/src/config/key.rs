@@ -144,6 +144,9 @@ keys! {
          default port 8503; may be repeated";
     "staleness_max", "staleness-max", "DURATION|unlimited", "unlimited":
         "How long the agent keeps serving cached data while no server is reachable";
+    "blocking_queries_max", "blocking-queries-max", "NUMBER", "2048":
+        "Maximum concurrent blocking queries that the agent forwards, from 64 to 8192; one token can use three \
+         quarters of them";
     "leaf_key_type", "leaf-key-type", "TYPE", "ec-p256":
         "Key type of the workloads' certificates: ec-p256, ec-p384, ed25519, ml-dsa-44, ml-dsa-65 or ml-dsa-87";
     "short_chains", "short-chains", SWITCH, "false":

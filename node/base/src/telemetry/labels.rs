@@ -201,6 +201,12 @@ pub(super) struct LeafRequestLabels {
     pub(super) result: LeafRequest,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
+pub(super) struct ServiceHealthLabels {
+    pub(super) service: String,
+    pub(super) health: &'static str,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct FlowLabels {
     /// The client's SPIFFE ID.

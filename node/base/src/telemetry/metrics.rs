@@ -24,7 +24,10 @@ use self::{
     register::MetricRegistry,
     workload::{AgentMetrics, AgentStreamMetrics, HostMetrics},
 };
-pub use self::{alerts::AlertReading, workload::AgentReading};
+pub use self::{
+    alerts::AlertReading,
+    workload::{AgentReading, ServiceHealthCounts},
+};
 use super::{
     expiry::WatchedCertificate,
     labels::{

@@ -361,6 +361,10 @@ problems! {
         "A server has refused an agent's service instance, or changes to the catalog have waited for 30 s.",
         "`carrack status` names the instance and the reason. Register it with a valid token, or deregister it. If \
          changes are waiting, look for health checks that flap. See [service discovery](../guides/discovery.md).";
+    GatewayMissing = "gateway_missing", Warning, Datacenter, "5m":
+        "A proxy cannot fail over to another datacenter, because its own datacenter has no usable gateway.",
+        "Start a [registered gateway](../guides/gateways.md#routing-from-the-catalog). If the datacenters can reach each \
+         other directly, list the remote addresses in the upstream instead.";
     TableNearlyFull = "table_nearly_full", Warning, Datacenter, "5m":
         "A replicated table has reached 75 % of its limit. At the limit, clients or revocations fail.",
         "Follow the advice in `carrack status`. See [limits](../reference/limits.md).";

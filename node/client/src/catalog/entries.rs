@@ -15,7 +15,7 @@ pub type TagsByService = BTreeMap<String, Vec<String>>;
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NodeEntry {
-    /// Always empty, because the name identifies a node.
+    /// The node's UUID, which is derived from the trust domain, the datacenter and the node's name.
     #[serde(rename = "ID")]
     pub id: String,
     /// The node's name.
@@ -24,7 +24,7 @@ pub struct NodeEntry {
     pub address: String,
     /// The node's datacenter.
     pub datacenter: String,
-    /// Always empty.
+    /// The node's address under the tags `lan` and `wan`, and under both with the suffix `_ipv4` or `_ipv6`.
     pub tagged_addresses: BTreeMap<String, String>,
     /// Always empty.
     pub meta: BTreeMap<String, String>,
@@ -70,7 +70,7 @@ pub struct NodeServiceList {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CatalogEntry {
-    /// Always empty, because the name identifies a node.
+    /// The node's UUID, which is derived from the trust domain, the datacenter and the node's name.
     #[serde(rename = "ID")]
     pub id: String,
     /// The node's name.
@@ -79,7 +79,7 @@ pub struct CatalogEntry {
     pub address: String,
     /// The node's datacenter.
     pub datacenter: String,
-    /// Always empty.
+    /// The node's address under the tags `lan` and `wan`, and under both with the suffix `_ipv4` or `_ipv6`.
     pub tagged_addresses: BTreeMap<String, String>,
     /// Always empty.
     pub node_meta: BTreeMap<String, String>,

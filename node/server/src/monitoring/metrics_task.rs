@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    State,
+    State, WatchKey,
     federation::Table,
     issuance::issuer::IssuerPhase,
     roots::root::{Ca, RootPhase},
@@ -20,10 +20,12 @@ use carrack_base::{
 use carrack_raft::{Role, Status};
 use tokio::{sync::watch, time::Instant};
 
+use super::service_health;
 use crate::{
     acme,
     cluster::clock_problems,
     context::ServerContext,
+    service::catalog::summary::summarize_catalog,
     status::{alerts, capacity::CapacityWarnings, supplied_certificates},
 };
 
@@ -38,6 +40,7 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
     let mut alarms = ExpiryAlarms::default();
     let mut capacity_warnings = CapacityWarnings::default();
     let mut next_agent_scan = Instant::now();
+    let mut counted_revision = None;
 
     loop {
         let status = context.replica.status();
@@ -47,7 +50,17 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
             .metrics
             .set_cluster_time_ahead(clock_problems::cluster_time_skew(&context.replica.state().state, &status));
         context.metrics.set_federation_status(&federation_reading(&context));
-        context.metrics.set_catalog_instances(context.replica.state().state.catalog().instance_count());
+
+        let applied = context.replica.state();
+        let catalog_revision = Some(applied.state.modified(&WatchKey::Catalog));
+        context.metrics.set_catalog_instances(applied.state.catalog().instance_count());
+        if counted_revision != catalog_revision {
+            context
+                .metrics
+                .set_service_health(&service_health::count_by_label(&summarize_catalog(&applied.state).await));
+            counted_revision = catalog_revision;
+        }
+        drop(applied);
 
         context
             .issuance

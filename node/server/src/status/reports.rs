@@ -200,6 +200,8 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         .next(),
         agent_files_problem: context.agent_feed.agents.files_problem(),
         catalog_problem: catalog::report_problem(&context.agent_feed),
+        gateway_problem: super::gateways::problem(context)
+            .filter(|_| context.replica.state().state.cluster().supports(PARTY_DETAILS)),
         issuing_problem: issuing_problem(context),
         key_encryption: own_key_encryption(context),
         wrapping_key_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.restart_problem()),

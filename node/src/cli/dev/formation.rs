@@ -152,6 +152,7 @@ impl Dev {
             http: Some(http),
             https: None,
             http_connections: None,
+            blocking_queries_max: carrack_base::config::agent::BLOCKING_QUERIES_DEFAULT,
             http_names: Vec::new(),
             staleness_max: None,
             leaf_key_kind: Default::default(),

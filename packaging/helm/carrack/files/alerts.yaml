@@ -538,6 +538,14 @@ groups:
         annotations:
           summary: "A server has refused an agent's service instance, or changes to the catalog have waited for 30 s."
           runbook_url: docs/operations/troubleshooting.md#catalog_outdated
+      - alert: CarrackGatewayMissing
+        expr: max without (instance, pod) (carrack_problems{code="gateway_missing"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A proxy cannot fail over to another datacenter, because its own datacenter has no usable gateway."
+          runbook_url: docs/operations/troubleshooting.md#gateway_missing
       - alert: CarrackTableNearlyFull
         expr: max without (instance, pod) (carrack_problems{code="table_nearly_full"}) > 0
         for: 5m

@@ -9,7 +9,7 @@ use carrack_authority::{
         acl::{AccessorId, Authorizer},
         intention::Party,
     },
-    catalog::may_discover,
+    catalog::{GATEWAY_SERVICE, may_discover},
     id::Digest,
     spiffe::Name,
     time::Timestamp,
@@ -36,6 +36,10 @@ impl ProtectedTopic {
         }
     }
 
+    fn is_gateways(&self) -> bool {
+        matches!(self, Self::Endpoints(service) if service.as_str() == GATEWAY_SERVICE)
+    }
+
     /// Returns the response to an agent that has no token with permission to read the topic.
     pub(super) fn refusal(&self) -> Update {
         match self {
@@ -53,6 +57,8 @@ impl ProtectedTopic {
 pub(super) struct ReadableTopics {
     topics: BTreeMap<u32, (ProtectedTopic, AuthorizingToken)>,
     by_token: BTreeMap<AuthorizingToken, BTreeSet<u32>>,
+    /// The number of the latest subscription to the gateways, which may have ended.
+    gateways: Option<u32>,
 }
 
 /// Identifies the ACL token that lets an agent read a topic, by the number of the agent's subscription to that token.
@@ -104,9 +110,17 @@ impl ReadableTopics {
         // A token whose lookup is pending grants nothing, because any unknown secret starts a lookup.
         let Some(token) = permissions.authorizing_token(subscriptions, hint, protected) else { return false };
 
+        if protected.is_gateways() {
+            self.gateways = Some(number);
+        }
         self.topics.insert(number, (protected.clone(), token));
         self.by_token.entry(token).or_default().insert(number);
         true
+    }
+
+    /// Returns whether the agent subscribes to the addresses of the gateways.
+    pub(super) fn includes_gateways(&self) -> bool {
+        self.gateways.and_then(|number| self.topics.get(&number)).is_some_and(|(topic, _)| topic.is_gateways())
     }
 
     /// Removes the subscription.

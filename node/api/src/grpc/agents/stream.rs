@@ -255,6 +255,10 @@ impl AgentStream {
                             return;
                         }
 
+                        if readable.includes_gateways() {
+                            self.context.status.gateway_watcher.record(&self.agent.node);
+                        }
+
                         next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
                         yield Ok(self.heartbeat().into());
                     }

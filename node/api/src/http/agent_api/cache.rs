@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use carrack_client::node::{AgentCacheStatus, CachedLeaf};
+use carrack_server::service::catalog::entries::node_id;
 
 use super::AgentRequestContext;
 use crate::http::{
     error::HttpError,
-    operator::agent_self::{MemberStatus, VERSION, datacenter_only, describe, gossip_member},
+    operator::agent_self::{MemberStatus, SelfId, VERSION, describe, describe_briefly, gossip_member},
     request::authorization::RequiredPermission,
     response::ResponseBuilder,
 };
@@ -19,8 +20,8 @@ pub(super) async fn about(request: AgentRequestContext) -> Result<Response, Http
     let permissions = request.permissions().await?;
     let identity = &request.api_state.identity;
     if RequiredPermission::AgentRead(&identity.node).check(permissions.accessor, &permissions.authorizer).is_err() {
-        return Ok(ResponseBuilder::json(&datacenter_only(&identity.datacenter), request.parameters.is_pretty)?
-            .into_response());
+        let about = describe_briefly(&identity.datacenter, &identity.node, &permissions.authorizer);
+        return Ok(ResponseBuilder::json(&about, request.parameters.is_pretty)?.into_response());
     }
 
     let primary = request.api_state.state_cache.bundle().map(|bundle| bundle.update.primary.to_string());
@@ -32,7 +33,8 @@ pub(super) async fn about(request: AgentRequestContext) -> Result<Response, Http
 
     let servers = request.api_state.state_cache.bundle().map_or(0, |bundle| bundle.update.servers.len());
     let consul = BTreeMap::from([("server", false.to_string()), ("known_servers", servers.to_string())]);
-    let about = describe(&identity.datacenter, primary.unwrap_or_default(), None, member, [("consul", consul)]);
+    let id = SelfId::Agent(node_id(&identity.trust_domain, &identity.datacenter, identity.node.as_str()));
+    let about = describe(&identity.datacenter, primary.unwrap_or_default(), id, member, [("consul", consul)]);
     Ok(ResponseBuilder::json(&about, request.parameters.is_pretty)?.into_response())
 }
 

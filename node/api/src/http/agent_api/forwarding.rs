@@ -10,11 +10,11 @@ use axum::{
 };
 use carrack_agent::{catalog::ReportError, state_cache::CatalogRevision};
 
-use super::{AgentApiState, forwarded_request::send_to_server};
+use super::{AgentApiState, forwarded_request::send_for_client};
 use crate::http::{
     error::{HttpError, UnreadBody},
     forwarding::{
-        outbound::{ForwardableRequest, forward_timeout, response},
+        outbound::{ForwardableRequest, response},
         permits::ForwardingLimits,
     },
     request::{
@@ -28,17 +28,22 @@ use crate::http::{
 
 const DISCOVERY_PREFIXES: [&str; 3] = ["/v1/catalog/", "/v1/health/", "/v1/query"];
 
-/// Returns the limits on concurrent forwarded requests: 128 blocking queries, 64 other requests, and 32 requests of
-/// either kind without a token. The agent's connection allows 256 streams, and leaf requests use it too.
-pub const fn concurrency_limits() -> ForwardingLimits {
-    ForwardingLimits::new(128, 64, 32)
+/// Maximum number of forwarded requests that do not block. They use the agent's main connection, which allows 256
+/// streams and also carries the certificate requests.
+const NON_BLOCKING_MAX: usize = 128;
+/// One token's share of the blocking queries is their limit divided by this value.
+const BLOCKING_SHARE_DIVISOR: usize = 8;
+
+/// Returns the limits on concurrent forwarded requests, for the setting `blocking_queries_max`.
+pub fn concurrency_limits(blocking_queries_max: usize) -> ForwardingLimits {
+    ForwardingLimits::new(blocking_queries_max, blocking_queries_max / BLOCKING_SHARE_DIVISOR, NON_BLOCKING_MAX)
 }
 
-/// Forwards a request to the agent's current server.
+/// Forwards a request to a server.
 pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> Result<Response, HttpError> {
     let unread = UnreadBody::for_request(&request);
     let parameters = check_request_head(&api_state, &request).map_err(|error| error.before_body(&unread))?;
-    let _permits = api_state.forwarding.try_acquire(&parameters).map_err(|error| error.before_body(&unread))?;
+    let _permits = api_state.forwarding.acquire(&parameters).await.map_err(|error| error.before_body(&unread))?;
 
     let (mut parts, body) = request.into_parts();
     let source = parts.extensions.remove().ok_or_else(|| HttpError::Internal("the request has no ID".into()))?;
@@ -47,8 +52,7 @@ pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> 
 
     let uri = parts.uri.clone();
     let request = ForwardableRequest::new(parts, body, source).to_server(&parameters)?;
-    let server_response =
-        send_to_server(&api_state.link, &api_state.state_cache, request, forward_timeout(&parameters)).await?;
+    let server_response = send_for_client(&api_state.link, &api_state.state_cache, request, &parameters).await?;
 
     let catalog = *api_state.state_cache.catalog_revision().borrow();
     explain_missing_catalog(response(server_response), uri.path(), catalog)

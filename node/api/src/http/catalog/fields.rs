@@ -1,7 +1,7 @@
 //! The fields that `?filter=` can select in the catalog. Constant fields, and those that stay on the agent, are left
 //! out, so that a filter on them is an error instead of an empty list.
 
-pub(crate) const NODE: &[&str] = &["Node", "Address", "Datacenter"];
+pub(crate) const NODE: &[&str] = &["ID", "Node", "Address", "Datacenter"];
 
 pub(crate) const SERVICE: &[&str] = &[
     "Kind",
@@ -21,6 +21,7 @@ pub(crate) const CHECK: &[&str] =
     &["Node", "CheckID", "Name", "Status", "ServiceID", "ServiceName", "ServiceTags", "Type"];
 
 pub(crate) const CATALOG_ENTRY: &[&str] = &[
+    "ID",
     "Node",
     "Address",
     "Datacenter",
@@ -38,6 +39,7 @@ pub(crate) const CATALOG_ENTRY: &[&str] = &[
 ];
 
 pub(crate) const HEALTH_ENTRY: &[&str] = &[
+    "Node.ID",
     "Node.Node",
     "Node.Address",
     "Node.Datacenter",

@@ -34,7 +34,7 @@ async fn list_entries(request: &RequestContext, lookup: Lookup) -> Reply<Vec<Hea
     let mut list = ListResponse::new(read);
     for instance in reader.find(&service, lookup) {
         let is_selected = instance.status() <= worst_status && selection::has_tags(request, &instance);
-        list.extend(is_selected.then(|| instance.health_entry(request.datacenter()))).await?;
+        list.extend(is_selected.then(|| instance.health_entry(request.server_identity()))).await?;
     }
     list.finish(&reader)
 }

@@ -18,7 +18,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<NodeEntry>> {
 
     let mut list = ListResponse::new(read);
     for node in reader.nodes() {
-        list.extend([node_entry(node, request.datacenter())]).await?;
+        list.extend([node_entry(node, request.server_identity())]).await?;
     }
     list.finish(&reader)
 }
@@ -55,6 +55,6 @@ async fn read_node<T: Serialize>(
         }
     }
 
-    let node = reader.node(&name).map(|node| node_entry(node, request.datacenter()));
+    let node = reader.node(&name).map(|node| node_entry(node, request.server_identity()));
     read.respond(&to_body(NodeServiceList { node, services }), &reader)
 }

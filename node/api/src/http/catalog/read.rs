@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{budget::ReadPermit, selection};
 use crate::http::{
     error::HttpError,
-    request::context::{READ_TIMEOUT, RequestContext, StateView, map_read_error},
+    request::context::{RequestContext, StateView},
     response::{Freshness, Reply, ResponseBuilder, to_json},
 };
 
@@ -33,9 +33,7 @@ impl<'a> CatalogRead<'a> {
     pub(crate) async fn start(request: &'a RequestContext, key: WatchKey) -> Result<(Self, StateView), HttpError> {
         let started_at = Instant::now();
         selection::refuse_unsupported(request)?;
-
-        // After a restart or a join, the local catalog can be empty, so even a stale read must wait.
-        request.api_state.context.catch_up(started_at + READ_TIMEOUT).await.map_err(map_read_error)?;
+        request.catch_up().await?;
 
         let (view, _) = request.watched(key).await?;
         let accessor = view.token()?.accessor;

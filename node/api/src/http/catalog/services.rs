@@ -22,7 +22,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<TagsByService> {
     let mut services = BTreeMap::<&str, BTreeSet<&String>>::new();
     for instance in reader.in_namespace(Some(&namespace)) {
         read.pace().await;
-        if !parameters.has_filter() || parameters.matches_filter(&instance.catalog_entry(request.datacenter()))? {
+        if !parameters.has_filter() || parameters.matches_filter(&instance.catalog_entry(request.server_identity()))? {
             let definition = &instance.stored.instance.definition;
             services.entry(definition.service.local()).or_default().extend(&definition.tags);
         }
@@ -50,7 +50,7 @@ async fn list_entries(request: &RequestContext, lookup: Lookup) -> Reply<Vec<Cat
     let mut list = ListResponse::new(read);
     for instance in reader.find(&service, lookup) {
         let is_selected = selection::has_tags(request, &instance);
-        list.extend(is_selected.then(|| instance.catalog_entry(request.datacenter()))).await?;
+        list.extend(is_selected.then(|| instance.catalog_entry(request.server_identity()))).await?;
     }
     list.finish(&reader)
 }

@@ -53,7 +53,7 @@ const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 pub(crate) fn forward_timeout(parameters: &Parameters) -> Duration {
     let wait = parameters.wait_time();
     // The extra eighth covers the blocking query's jitter, which is at most a sixteenth of the wait time.
-    if parameters.index > 0 { wait + wait / 8 + FORWARD_TIMEOUT } else { FORWARD_TIMEOUT }
+    if parameters.is_blocking() { wait + wait / 8 + FORWARD_TIMEOUT } else { FORWARD_TIMEOUT }
 }
 
 /// A buffered request, kept in case it has to be forwarded.
@@ -106,7 +106,7 @@ impl ForwardableRequest {
             None => self.body.clone(),
         };
 
-        let _permits = api_state.forwarding.try_acquire(parameters)?;
+        let _permits = api_state.forwarding.acquire(parameters).await?;
         let timeout = forward_timeout(parameters);
         let request = ForwardedRequest { body, ..self.to_datacenter(api_state, parameters, datacenter)? };
         let is_write = route.method != Method::GET;
@@ -132,7 +132,7 @@ impl ForwardableRequest {
         server: &Member,
     ) -> Result<Response, HttpError> {
         let context = &api_state.context;
-        let _permits = api_state.forwarding.try_acquire(parameters)?;
+        let _permits = api_state.forwarding.acquire(parameters).await?;
         if context.replica.state().state.revoked_servers_of(&context.identity.datacenter).contains(&server.node) {
             let text = format!("an operator has revoked server {}, so no request is forwarded to it", server.name);
             return Err(HttpError::Unavailable(text));
@@ -154,7 +154,7 @@ impl ForwardableRequest {
         parameters: &Parameters,
         datacenter: &str,
     ) -> Result<Option<Response>, HttpError> {
-        let _permits = api_state.forwarding.try_acquire(parameters)?;
+        let _permits = api_state.forwarding.acquire(parameters).await?;
         let probe = ForwardedRequest { body: "[".into(), ..self.to_datacenter(api_state, parameters, datacenter)? };
         let reply = api_state.context.federation.forwarder.call(datacenter, probe, FORWARD_TIMEOUT).await;
         let reply = reply.map_err(|error| map_call_error(error, false))?;

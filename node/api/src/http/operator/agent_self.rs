@@ -2,7 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use carrack_authority::{id::NodeId, spiffe::Name};
+use carrack_authority::{
+    access::acl::{
+        Authorizer,
+        rules::{Access, Resource, Scope},
+    },
+    id::NodeId,
+    spiffe::Name,
+};
 use carrack_base::address::Address;
 use carrack_client::node::{AgentSelf, AgentSelfConfig, GossipMember};
 
@@ -44,11 +51,18 @@ pub(crate) fn gossip_member(
     }
 }
 
-/// Describes this node. Only a server has a `node_id`. Every node also reports the statistics `build` and `runtime`.
+/// The ID of the responding node.
+pub(crate) enum SelfId {
+    Server(NodeId),
+    /// The ID of the agent's node in the catalog.
+    Agent(String),
+}
+
+/// Describes this node. Every node also reports the statistics `build` and `runtime`.
 pub(crate) fn describe<'a>(
     datacenter: &Name,
     primary: String,
-    node_id: Option<NodeId>,
+    id: SelfId,
     member: GossipMember,
     stats: impl IntoIterator<Item = (&'a str, BTreeMap<&'a str, String>)>,
 ) -> AgentSelf {
@@ -57,12 +71,16 @@ pub(crate) fn describe<'a>(
     let owned = |group: BTreeMap<&str, String>| group.into_iter().map(|(name, value)| (name.into(), value)).collect();
     let stats = stats.into_iter().chain([("build", build), ("runtime", runtime)]);
 
+    let (node_id, is_server) = match id {
+        SelfId::Server(id) => (id.to_string(), true),
+        SelfId::Agent(id) => (id, false),
+    };
     let config = AgentSelfConfig {
         datacenter: datacenter.to_string(),
         primary_datacenter: Some(primary),
         node_name: Some(member.name.clone()),
-        node_id: node_id.map(|id| id.to_string()),
-        server: Some(node_id.is_some()),
+        node_id: Some(node_id),
+        server: Some(is_server),
         version: Some(VERSION.into()),
     };
     AgentSelf {
@@ -72,9 +90,32 @@ pub(crate) fn describe<'a>(
     }
 }
 
-/// Returns the response for a token without `agent:read`. It contains only the datacenter name, which also appears in
-/// every leaf certificate. `carrack leaf get` requests it with a service's token.
-pub(crate) fn datacenter_only(datacenter: &Name) -> AgentSelf {
-    let config = AgentSelfConfig { datacenter: datacenter.to_string(), ..AgentSelfConfig::default() };
+/// Returns the response for a token without `agent:read`. It contains the datacenter name, which also appears in every
+/// leaf certificate. `carrack leaf get` requests it with a service's token.
+///
+/// A token that may register a service also gets the node's name, without which `consul maint` panics.
+pub(crate) fn describe_briefly(datacenter: &Name, node: &Name, authorizer: &Authorizer) -> AgentSelf {
+    let node_name = may_register_a_service(authorizer).then(|| node.to_string());
+    let config = AgentSelfConfig { datacenter: datacenter.to_string(), node_name, ..AgentSelfConfig::default() };
     AgentSelf { config, member: None, stats: None }
+}
+
+/// Checks the name in each grant of `service:write`, because another rule can override that grant.
+fn may_register_a_service(authorizer: &Authorizer) -> bool {
+    let may_write = |namespace: &str, service: &str| {
+        // The empty prefix is not a valid name, and matches `default`.
+        let namespace = Name::parse_namespace(namespace).unwrap_or_else(|_| Name::default_namespace());
+        authorizer.allows_named(Resource::Service, &namespace, service, "write") == Some(true)
+    };
+
+    let rules = authorizer.rules().chain(authorizer.defaults().into_iter().flat_map(Authorizer::rules));
+    let mut grants = rules.filter(|rule| rule.resource == Resource::Service && rule.access == Access::Write);
+
+    may_write("", "")
+        || authorizer.services().iter().any(|service| authorizer.service_write(service))
+        || grants.any(|rule| match &rule.scope {
+            Scope::All => false,
+            Scope::Exact(service) | Scope::Prefix(service) => may_write("", service),
+            Scope::In { namespaces, names } => may_write(namespaces.as_str(), names.as_str()),
+        })
 }

@@ -25,6 +25,8 @@ pub(crate) async fn create(request: RequestContext) -> Reply<CreatedQuery> {
 
 /// `GET /v1/query`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<QueryEntry>> {
+    request.catch_up().await?;
+
     let (view, index) = request.watched(WatchKey::Queries).await?;
     let authorizer = view.state().authorizer(view.token()?);
 
@@ -37,6 +39,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<QueryEntry>> {
 /// `GET /v1/query/<id>`
 pub(crate) async fn read(request: RequestContext) -> Reply<Vec<QueryEntry>> {
     let id = query_id(&request)?;
+    request.catch_up().await?;
 
     let build = |view: &StateView| {
         let query = queries::find_by_id(view.state(), id)?;

@@ -12,10 +12,12 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_base::limits::FairPermit;
 use carrack_client::{Operation, omission::Omission, warning::Warning};
 use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use carrack_server::{
     audit::trail::{AuditAction, RequestTrail},
+    context::ServerIdentityInfo,
     service::{catalog::CatalogReader, pattern_warnings, people},
     status::readiness::superseded_problem,
 };
@@ -35,7 +37,7 @@ use super::{
 use crate::http::{
     error::{HttpError, RETRY_AFTER},
     response::{Freshness, Reply, ResponseBuilder},
-    state::ApiState,
+    state::{ApiState, Tenant},
 };
 
 /// How long a linearizable read waits for the leader's confirmation. Matches Consul's `rpc_hold_timeout`.
@@ -276,6 +278,10 @@ impl RequestContext {
         &self.api_state.context.identity.datacenter
     }
 
+    pub(crate) fn server_identity(&self) -> &ServerIdentityInfo {
+        &self.api_state.context.identity
+    }
+
     /// Returns the current cluster time.
     pub fn now(&self) -> Timestamp {
         self.api_state.context.replica.cluster_time()
@@ -327,6 +333,21 @@ impl RequestContext {
         let is_anonymous = self.parameters.secret.is_none();
         let permit = is_anonymous.then(|| permits.try_acquire()).transpose();
         permit.map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
+    }
+
+    /// Counts a blocking query toward the share of the caller's tenant. An anonymous caller has none.
+    fn tenant_permit(&self, caller: &Caller) -> Result<Option<FairPermit<Tenant>>, HttpError> {
+        let Caller::Token(token) = caller else { return Ok(None) };
+        let namespace = self.api_state.context.replica.state().state.access().namespace_of(token);
+        let tenant = if namespace.is_default() { Tenant::Token(token.accessor) } else { Tenant::Namespace(namespace) };
+
+        self.api_state.waiting.try_acquire(tenant).map(Some).ok_or(HttpError::RateLimited { retry_after: RETRY_AFTER })
+    }
+
+    /// Waits until this server has caught up with the leader since its start. Until then, its catalog can be empty, so
+    /// even a stale read must wait.
+    pub(crate) async fn catch_up(&self) -> Result<(), HttpError> {
+        self.api_state.context.catch_up(Instant::now() + READ_TIMEOUT).await.map_err(map_read_error)
     }
 
     fn authorized_view(&self, applied: Arc<AppliedState>, consistency: Consistency) -> Result<StateView, HttpError> {
@@ -411,6 +432,8 @@ impl RequestContext {
         deadline: Instant,
     ) -> Result<Option<Arc<AppliedState>>, HttpError> {
         let _permit = self.anonymous_permit(&self.api_state.anonymous_waiting)?;
+        let _tenant_permit = self.tenant_permit(caller)?;
+
         let after = Revision(self.parameters.index);
         let waits = keys.iter().map(|key| Box::pin(self.api_state.context.replica.wait_for(*key, after, deadline)));
         tokio::select! {

@@ -377,6 +377,11 @@ impl Parameters {
         from_query.or_else(from_header).or_else(bearer).map(PresentedSecret::new)
     }
 
+    /// Returns whether the request is a blocking query, by index or by content hash.
+    pub const fn is_blocking(&self) -> bool {
+        self.index > 0 || self.hash.is_some()
+    }
+
     /// Returns the blocking query's wait time. As in Consul, `wait=0` selects the default.
     pub fn wait_time(&self) -> Duration {
         self.wait.filter(|wait| !wait.is_zero()).unwrap_or(WAIT_DEFAULT)

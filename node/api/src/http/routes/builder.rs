@@ -152,10 +152,15 @@ impl Route {
         self
     }
 
-    /// Marks the route as a namespaced read of the service catalog, whose rows can be filtered on these fields.
-    pub(super) fn reads_catalog(mut self, rows: &'static [&'static str]) -> Self {
+    /// Marks the route as one whose handler waits until the server has caught up since its start.
+    pub(super) fn after_catch_up(mut self) -> Self {
         self.needs_catch_up = true;
-        self.scoped().lists(rows)
+        self
+    }
+
+    /// Marks the route as a namespaced read of the service catalog, whose rows can be filtered on these fields.
+    pub(super) fn reads_catalog(self, rows: &'static [&'static str]) -> Self {
+        self.after_catch_up().scoped().lists(rows)
     }
 
     /// Marks the route as part of the Vault-compatible API.

@@ -127,6 +127,7 @@ fn fill(metrics: &Metrics) {
     metrics.set_problems("dc1", &[]);
     metrics.set_table_usage(&carrack_authority::State::default());
     metrics.count_audit_record("changes");
+    metrics.set_service_health(&[(("web".into(), "passing"), 1)].into());
 
     let wait = Wait {
         kind: WaitKind::RevokedRoot,

@@ -1,6 +1,6 @@
 //! Metrics for serving workloads. They are recorded on agents, and on servers that act as the agent for their own host.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     access::intention::{ClientId, DecisionBasis},
@@ -17,7 +17,7 @@ use super::{register::MetricRegistry, signed};
 use crate::leaf_files::LeafFileProblems;
 use crate::telemetry::labels::{
     DecisionLabels, DeltaLabels, DeltaOutcome, EvictionLabels, EvictionReason, FlowLabels, LeafRequest,
-    LeafRequestLabels, RenewalLabels, RenewalOutcome, TopicKind, TopicKindLabels, Verdict,
+    LeafRequestLabels, RenewalLabels, RenewalOutcome, ServiceHealthLabels, TopicKind, TopicKindLabels, Verdict,
 };
 
 /// The leaf cache and authorization metrics that both agents and servers export.
@@ -141,12 +141,18 @@ impl AgentMetrics {
     }
 }
 
+/// The number of instances, by service and health.
+pub type ServiceHealthCounts = BTreeMap<(String, &'static str), usize>;
+
 /// The metrics that a server exports about its connected agents.
 #[derive(Default)]
 pub(super) struct AgentStreamMetrics {
     streams: Gauge,
     topics: Gauge,
     catalog_instances: Gauge,
+    service_instances: Family<ServiceHealthLabels, Gauge>,
+    /// The current time series of `service_instances`.
+    service_labels: Mutex<BTreeSet<ServiceHealthLabels>>,
     catalog_commands: Counter,
 }
 
@@ -162,6 +168,9 @@ impl AgentStreamMetrics {
 
         let help = "Service instances in this datacenter's catalog";
         registry.register("catalog_instances", help, self.catalog_instances.clone());
+        let help = "Instances by service and health, where an application and its sidecar count as one; services \
+                    beyond 1,000 share the label (other)";
+        registry.register("catalog_service_instances", help, self.service_instances.clone());
         let help = "Raft commands with changes to the catalog that this server has proposed and committed";
         registry.register("catalog_commands", help, self.catalog_commands.clone());
     }
@@ -284,6 +293,22 @@ impl super::Metrics {
 
     pub fn set_catalog_instances(&self, instances: usize) {
         self.agents.catalog_instances.set(count(instances));
+    }
+
+    /// Replaces the time series one by one, so that a concurrent scrape never misses a service.
+    pub fn set_service_health(&self, counts: &ServiceHealthCounts) {
+        let mut current = BTreeSet::new();
+        for ((service, health), instances) in counts {
+            let labels = ServiceHealthLabels { service: service.clone(), health };
+            self.agents.service_instances.get_or_create(&labels).set(count(*instances));
+            current.insert(labels);
+        }
+
+        let mut known = self.agents.service_labels.lock();
+        for removed in known.difference(&current) {
+            self.agents.service_instances.remove(removed);
+        }
+        *known = current;
     }
 
     pub fn count_catalog_command(&self) {

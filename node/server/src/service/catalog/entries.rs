@@ -1,14 +1,16 @@
 //! Converts the catalog's records to the entries of Consul's catalog and health routes.
 
-use std::iter;
+use std::{collections::BTreeMap, iter, net::IpAddr};
 
 use carrack_authority::{
     catalog::{CatalogNode, Check, CheckStatus},
-    spiffe::Name,
+    spiffe::{Name, TrustDomain},
 };
 use carrack_client::catalog::{CatalogEntry, HealthCheck, HealthEntry, NodeEntry, ServiceInstance};
+use sha2::{Digest, Sha256};
 
 use super::VisibleInstance;
+use crate::context::ServerIdentityInfo;
 
 /// The ID by which Consul's clients recognize the check of a node's agent.
 const NODE_CHECK_ID: &str = "serfHealth";
@@ -24,16 +26,16 @@ impl VisibleInstance<'_> {
         self.stored.instance.definition.tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
     }
 
-    pub fn health_entry(&self, datacenter: &Name) -> HealthEntry {
+    pub fn health_entry(&self, server: &ServerIdentityInfo) -> HealthEntry {
         HealthEntry {
-            node: node_entry(self.node, datacenter),
+            node: node_entry(self.node, server),
             service: self.service_instance(),
             checks: iter::once(node_check(self.node)).chain(self.checks()).collect(),
         }
     }
 
-    pub fn catalog_entry(&self, datacenter: &Name) -> CatalogEntry {
-        CatalogEntry::new(node_entry(self.node, datacenter), self.service_instance())
+    pub fn catalog_entry(&self, server: &ServerIdentityInfo) -> CatalogEntry {
+        CatalogEntry::new(node_entry(self.node, server), self.service_instance())
     }
 
     pub fn service_instance(&self) -> ServiceInstance {
@@ -56,11 +58,30 @@ impl VisibleInstance<'_> {
     }
 }
 
-pub fn node_entry(node: &CatalogNode, datacenter: &Name) -> NodeEntry {
+/// Returns the ID of a node, as a UUID. Consumers such as Traefik use it as a key. It depends only on the node's name
+/// and location, so every server and agent derives the same ID. Never change the derivation.
+pub fn node_id(trust_domain: &TrustDomain, datacenter: &Name, node: &str) -> String {
+    let digest = Sha256::digest(format!("carrack node v1\0{trust_domain}\0{datacenter}\0{node}"));
+
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&digest[..16]);
+    uuid::Builder::from_custom_bytes(bytes).into_uuid().to_string()
+}
+
+/// Returns the tagged addresses that Consul gives a node without a separate WAN address.
+fn tagged_addresses(address: IpAddr) -> BTreeMap<String, String> {
+    let tags =
+        if address.is_ipv4() { ["lan", "lan_ipv4", "wan", "wan_ipv4"] } else { ["lan", "lan_ipv6", "wan", "wan_ipv6"] };
+    tags.map(|tag| (tag.into(), address.to_string())).into()
+}
+
+pub fn node_entry(node: &CatalogNode, server: &ServerIdentityInfo) -> NodeEntry {
     NodeEntry {
+        id: node_id(&server.trust_domain, &server.datacenter, node.name.as_str()),
         node: node.name.to_string(),
         address: node.address.to_string(),
-        datacenter: datacenter.to_string(),
+        datacenter: server.datacenter.to_string(),
+        tagged_addresses: tagged_addresses(node.address),
         create_index: node.created.0,
         modify_index: node.modified.0,
         ..NodeEntry::default()

@@ -7,6 +7,7 @@ use std::{
 };
 
 use carrack_authority::{
+    State,
     catalog::{Check, CheckKind, CheckStatus, EndpointHealth, InstanceKind},
     spiffe::Name,
 };
@@ -17,8 +18,24 @@ use super::{CatalogReader, VisibleInstance, represented_service};
 /// Returns the services of one namespace, or of all of them, sorted by name.
 pub fn list_services(reader: &CatalogReader<'_>, namespace: Option<&Name>) -> Vec<ServiceSummary> {
     let mut summaries = BTreeMap::new();
+    count_workloads(&reader.in_namespace(namespace), &mut summaries);
+    summaries.into_values().collect()
+}
 
-    for workload in combine_with_sidecars(&reader.in_namespace(namespace)) {
+/// Summarizes every service, regardless of permissions. It yields between nodes, because a large catalog takes a while.
+pub async fn summarize_catalog(state: &State) -> BTreeMap<&Name, ServiceSummary> {
+    let mut summaries = BTreeMap::new();
+
+    for node in state.catalog().nodes() {
+        let instances = state.catalog().on_node(&node.name).map(|stored| VisibleInstance { stored, node });
+        count_workloads(&Vec::from_iter(instances), &mut summaries);
+        tokio::task::consume_budget().await;
+    }
+    summaries
+}
+
+fn count_workloads<'a>(instances: &[VisibleInstance<'a>], summaries: &mut BTreeMap<&'a Name, ServiceSummary>) {
+    for workload in combine_with_sidecars(instances) {
         let service = represented_service(workload.front.stored);
         let empty = || ServiceSummary { service: service.to_string(), ..ServiceSummary::default() };
         let summary = summaries.entry(service).or_insert_with(empty);
@@ -31,8 +48,6 @@ pub fn list_services(reader: &CatalogReader<'_>, namespace: Option<&Name>) -> Ve
             EndpointHealth::Critical => summary.critical += 1,
         }
     }
-
-    summaries.into_values().collect()
 }
 
 /// Returns the instances of a service, sorted by node and ID.

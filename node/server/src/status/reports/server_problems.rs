@@ -29,6 +29,7 @@ const SERVER_PROBLEMS: &[(Section, Code, ReportField)] = &[
     (Section::Clients, Code::SuppliedCertificateExpiring, |report| &mut report.supplied_certificate_problem),
     (Section::Clients, Code::AgentFilesFailing, |report| &mut report.agent_files_problem),
     (Section::Clients, Code::CatalogOutdated, |report| &mut report.catalog_problem),
+    (Section::Clients, Code::GatewayMissing, |report| &mut report.gateway_problem),
     (Section::Clients, Code::ServerNotIssuing, |report| &mut report.issuing_problem),
 ];
 
