@@ -1,10 +1,12 @@
-//! Selects among the addresses of an upstream or of the local program. A failed address is skipped with exponential
-//! backoff. A slow attempt does not block the next address, as in Happy Eyeballs (RFC 8305). Addresses come in groups,
-//! one per datacenter. A later group is used only while the earlier ones are down.
+//! Selects among the addresses of an upstream or of the local program. A failed address is skipped until a probe
+//! succeeds. A slow attempt does not block the next address, as in Happy Eyeballs (RFC 8305). Addresses come in groups,
+//! one per datacenter. A later group is used only while the earlier ones are down or unconfirmed.
 
 mod catalog;
 mod hosts;
+mod probes;
 mod state;
+mod tried;
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -26,12 +28,9 @@ pub(super) use self::catalog::ShuffleSeed;
 use self::{
     catalog::{CatalogGroup, FIRST_LIST_TIMEOUT},
     hosts::Host,
-    state::{State, Target, TriedTargets},
+    state::{Availability, Pick, State, Target},
 };
-use crate::{
-    REMOTES_MAX,
-    discovery::{EndpointList, Subscription},
-};
+use crate::discovery::{EndpointList, Subscription};
 
 /// Timeout of one TCP connection attempt, and of one DNS lookup.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,7 +40,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The upper limit of that delay when it follows the measured latency (RFC 8305 section 5).
 const ATTEMPT_DELAY_MAX: Duration = Duration::from_secs(2);
-/// The next group is tried after this delay. With a short delay, a near datacenter would replace a healthy distant one.
+/// The length of a group's turn. With a short one, a near datacenter would replace a healthy distant one.
 const FAILOVER_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of handshakes with one address that presents rejected certificates, if it may be a gateway. A gateway
 /// cannot see a certificate, but sends each new ClientHello to the next instance.
@@ -135,11 +134,20 @@ impl Endpoints {
         self.resolved.send_replace(());
     }
 
-    /// Returns the first connection for which `handshake` succeeds. The handshake gets the index of the group.
-    pub(super) async fn connect<T, F>(
-        self: &Arc<Self>,
-        handshake: impl Fn(BoxedRelayStream, usize) -> F,
-    ) -> io::Result<T>
+    /// Returns the first connection for which `handshake` succeeds. The handshake gets the index of the group. Probes
+    /// may repeat it after this method has returned.
+    pub(super) async fn connect<T, F, H>(self: &Arc<Self>, handshake: H) -> io::Result<T>
+    where
+        H: Fn(BoxedRelayStream, usize) -> F + Clone + Send + Sync + 'static,
+        F: Future<Output = io::Result<T>> + Send + 'static,
+        T: Send + 'static,
+    {
+        let connection = self.race_attempts(&handshake).await?;
+        self.start_probes(&handshake);
+        Ok(connection)
+    }
+
+    async fn race_attempts<T, F>(self: &Arc<Self>, handshake: &impl Fn(BoxedRelayStream, usize) -> F) -> io::Result<T>
     where
         F: Future<Output = io::Result<T>>,
     {
@@ -148,13 +156,12 @@ impl Endpoints {
         let mut resolved = self.resolved.subscribe();
         self.refresh_lookups().await;
 
-        let mut tried = TriedTargets::default();
-        let mut running = Vec::<Target>::new();
+        let mut tried = self.state.lock().start_connection();
+        let mut running = Vec::<(Target, Availability)>::new();
         let mut failures = Vec::new();
         let mut attempts = FuturesUnordered::new();
         let mut next_at = Instant::now();
         let mut failover_at = Instant::now() + FAILOVER_DELAY;
-        let attempts_max = REMOTES_MAX * self.groups.len();
 
         loop {
             let now = Instant::now();
@@ -162,21 +169,35 @@ impl Endpoints {
             let awaits_list = now < first_list_deadline && self.state.lock().awaits_first_list();
             let current_group = tried.last_group();
 
-            // Until `failover_at`, the other groups wait for a running attempt, a lookup or a first list.
+            // Until `failover_at`, the other groups wait for a running attempt, a lookup or a first list. They do not
+            // wait for an address that is down.
+            let is_awaited = |group| {
+                running
+                    .iter()
+                    .any(|(target, availability)| target.group == group && *availability != Availability::Down)
+            };
             let allowed_groups = match current_group {
-                Some(group) => running.iter().any(|target| target.group == group).then_some(group..=group),
+                Some(group) => is_awaited(group).then_some(group..=group),
                 None => self.state.lock().unresolved_group().map(|group| 0..=group),
             };
             let allowed_groups = allowed_groups.filter(|_| now < failover_at);
             let is_allowed = |group| allowed_groups.as_ref().is_none_or(|groups| groups.contains(&group));
 
-            let is_due = now >= next_at && tried.len() < attempts_max;
-            if is_due && let Some((target, delay)) = self.state.lock().pick(self.selection, &tried, is_allowed) {
-                tried.insert(target);
-                running.push(target);
-                attempts.push(self.attempt(target, &handshake));
+            let is_turn_over = now >= failover_at;
+            if is_turn_over {
+                tried.finish_turn();
+            }
+
+            if now >= next_at
+                && let Some(pick) = self.state.lock().pick(self.selection, &tried, is_allowed)
+            {
+                let Pick { target, tier, delay } = pick;
+                tried.insert(target, tier);
+                running.push((target, tier.availability));
+                attempts.push(self.attempt(target, handshake));
+
                 next_at = now + delay;
-                if current_group != Some(target.group) {
+                if is_turn_over || current_group != Some(target.group) {
                     failover_at = now + FAILOVER_DELAY;
                 }
             }
@@ -189,7 +210,7 @@ impl Endpoints {
                 biased;
                 Some((target, result)) = attempts.next() => match result {
                     Ok((connection, latency)) => {
-                        for earlier in running.iter().take_while(|earlier| **earlier != target) {
+                        for (earlier, _) in running.iter().take_while(|(earlier, _)| *earlier != target) {
                             self.mark_down(*earlier, "this address was slow to connect; an address that was tried \
                                 later connected first");
                         }
@@ -197,15 +218,9 @@ impl Endpoints {
                         return Ok(connection);
                     }
                     Err(error) => {
-                        if !is_caused_by::<Declined>(&error) {
-                            self.mark_down(target, &error.to_string());
-                        }
-                        if error.kind() == io::ErrorKind::ConnectionRefused {
-                            self.reset_backoff(target);
-                        }
-
+                        self.record_failure(target, &error);
                         failures.push(format!("{}: {error}", self.describe(target)));
-                        running.retain(|other| *other != target);
+                        running.retain(|(other, _)| *other != target);
                         next_at = Instant::now();
                     }
                 },
@@ -278,6 +293,15 @@ impl Endpoints {
         io::Error::other(failures.join("; "))
     }
 
+    fn record_failure(&self, target: Target, error: &io::Error) {
+        if !is_caused_by::<Declined>(error) {
+            self.mark_down(target, &error.to_string());
+        }
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            self.reset_backoff(target);
+        }
+    }
+
     fn mark_down(&self, target: Target, reason: &str) {
         let mut state = self.state.lock();
         let Some(health) = state.health_mut(target).filter(|health| health.down.is_none()) else { return };
@@ -301,7 +325,10 @@ impl Endpoints {
     fn mark_up(&self, target: Target, latency: Duration) {
         let mut state = self.state.lock();
         state.latencies[target.group] = latency;
-        let was_down = state.health_mut(target).and_then(|health| health.down.take()).is_some();
+
+        let Some(health) = state.health_mut(target) else { return };
+        health.connected_at = Some(Instant::now());
+        let was_down = health.down.take().is_some();
         drop(state);
 
         if was_down && self.selection != Selection::First {

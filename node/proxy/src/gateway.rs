@@ -268,7 +268,8 @@ impl Gateway {
         let endpoints = self.find_endpoints(&route, &hello, name)?;
 
         let visit = self.loops.enter(&hello.records).ok_or_else(|| Refusal::Loop(name.into()))?;
-        let connected = endpoints.connect(|stream, _| within_timeout(send_hello(stream, &hello.records))).await;
+        let records = Arc::<[u8]>::from(&hello.records[..]);
+        let connected = endpoints.connect(move |stream, _| within_timeout(send_hello(stream, records.clone()))).await;
         let (destination, response) = connected.map_err(|error| Refusal::Unreachable(name.into(), error))?;
         visit.succeed();
         Ok(Forwarded { route, hello, destination, response })
@@ -348,8 +349,8 @@ async fn read_hello(client: &mut BoxedRelayStream) -> Result<ClientHello, Refusa
 
 /// Sends the ClientHello, and returns the first bytes of the response. Another gateway accepts a connection even if it
 /// cannot forward it. Its refusal says nothing about the other names of a wildcard route.
-async fn send_hello(mut destination: BoxedRelayStream, records: &[u8]) -> io::Result<(BoxedRelayStream, Vec<u8>)> {
-    destination.write_all(records).await?;
+async fn send_hello(mut destination: BoxedRelayStream, records: Arc<[u8]>) -> io::Result<(BoxedRelayStream, Vec<u8>)> {
+    destination.write_all(&records).await?;
 
     let mut response = Vec::with_capacity(FIRST_READ_BYTES);
     if !destination.read_buf(&mut response).await.is_ok_and(|count| count > 0) {

@@ -100,7 +100,10 @@ impl CatalogGroup {
     fn instance_for(&self, endpoint: &Endpoint) -> UsableInstance {
         let is_unconfirmed = endpoint.health == EndpointHealth::Unconfirmed;
         if let Some(known) = self.usable.get(&endpoint.address) {
-            return UsableInstance { is_unconfirmed, ..*known };
+            // The agent of this instance has reconnected, so earlier failures say nothing about its host.
+            let has_returned = known.is_unconfirmed && !is_unconfirmed;
+            let health = if has_returned { Health::default() } else { known.health };
+            return UsableInstance { health, is_unconfirmed, ..*known };
         }
 
         let digest = Sha256::new_with_prefix(self.seed).chain_update(endpoint.address.to_string()).finalize();

@@ -19,9 +19,11 @@ use tokio::{
 
 use super::{
     hosts::LOOKUP_TTL,
+    probes::PROBES_MAX,
     state::{BACKOFF_MAX, BACKOFF_MIN},
     *,
 };
+use crate::REMOTES_MAX;
 
 #[derive(Clone, Copy)]
 enum Fault {
@@ -96,21 +98,20 @@ async fn connections_are_balanced_across_listed_and_resolved_addresses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_address_delays_only_one_connection_per_retry_and_is_used_again_later() {
+async fn a_dead_address_delays_only_the_first_connection_after_an_idle_period_and_is_used_again_later() {
     for fault in [Fault::Refused, Fault::BlackHole, Fault::BadHandshake, Fault::SilentHandshake] {
         let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", Selection::RoundRobin);
         network.faults.lock().insert(1, fault);
 
-        for retries in 1..=5 {
+        for _ in 0..5 {
             let started = Instant::now();
-            assert_eq!(reach_often(&endpoints, 4).await, [2, 3, 2, 3]);
+            assert_eq!(BTreeSet::from_iter(reach_often(&endpoints, 4).await), [2, 3].into());
             assert!(started.elapsed() <= ATTEMPT_DELAY);
-            assert_eq!(network.attempts.lock().iter().filter(|address| address.port() == 1).count(), retries);
-            sleep(BACKOFF_MAX).await;
+            sleep(2 * BACKOFF_MAX).await;
         }
 
         network.faults.lock().clear();
-        assert_eq!(reach_often(&endpoints, 4).await, [1, 2, 3, 1]);
+        assert_eq!(reach(&endpoints).await.unwrap(), 1);
     }
 }
 
@@ -171,6 +172,9 @@ async fn a_later_group_is_used_only_while_all_earlier_addresses_are_down() {
 
         network.faults.lock().remove(&2);
         sleep(BACKOFF_MAX).await;
+        // This connection starts the probes.
+        reach(&endpoints).await.unwrap();
+        sleep(ATTEMPT_DELAY).await;
         assert_eq!(reach_often(&endpoints, 3).await, [2; 3]);
     }
 }
@@ -208,12 +212,13 @@ async fn a_rejected_certificate_is_retried_on_a_gateway_before_the_next_group_is
     ] {
         let (network, endpoints) = endpoints("127.0.0.1:1@127.0.0.1:2", selection);
         let attempts = || network.attempts.lock().len();
-        let handshake = |_, group| {
-            let is_rejected = group == 0 && attempts() <= rejections;
+        let observed = network.clone();
+        let handshake = move |_, group| {
+            let is_rejected = group == 0 && observed.attempts.lock().len() <= rejections;
             ready(if is_rejected { Err(io::Error::other(CertificateRejected("revoked".into()))) } else { Ok(group) })
         };
 
-        assert_eq!(endpoints.connect(handshake).await.unwrap(), expected_group);
+        assert_eq!(endpoints.connect(handshake.clone()).await.unwrap(), expected_group);
         assert_eq!(attempts(), expected_attempts);
         assert_eq!(endpoints.connect(handshake).await.unwrap(), expected_group, "the next connection");
     }
@@ -229,6 +234,8 @@ async fn a_restarted_instance_is_used_again_after_the_shortest_backoff() {
     }
 
     network.faults.lock().clear();
+    assert_eq!(reach(&endpoints).await.unwrap(), 2, "this connection starts the probe");
+    sleep(ATTEMPT_DELAY).await;
     assert_eq!(reach(&endpoints).await.unwrap(), 1);
 }
 
@@ -288,6 +295,82 @@ async fn catalog_with_many_dead_instances_leaves_attempts_for_the_next_group() {
 
     assert_eq!(reach(&endpoints).await.unwrap(), 9000);
     assert_eq!(network.attempts.lock().len(), REMOTES_MAX + 1);
+}
+
+/// Returns the port that a connection reaches, and how long it takes.
+async fn reach_timed(endpoints: &Arc<Endpoints>) -> (u16, Duration) {
+    let started = Instant::now();
+    (reach(endpoints).await.unwrap(), started.elapsed())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_number_of_silent_instances_does_not_affect_the_time_to_fail_over() {
+    for count in [1, 10, 2_000] {
+        for (health, expected_delay) in [(Passing, FAILOVER_DELAY), (Unconfirmed, Duration::ZERO)] {
+            let (network, endpoints) = catalog_endpoints(&["127.0.0.1:9000".into()], 0);
+            publish(&endpoints, (1..=count).map(|port| (port, health)));
+            network.faults.lock().extend((1..=count).map(|port| (port, Fault::BlackHole)));
+
+            assert_eq!(reach_timed(&endpoints).await, (9000, expected_delay), "{count} {health:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unconfirmed_instance_is_reached_after_one_turn_of_each_group() {
+    let (network, endpoints) = catalog_endpoints(&["127.0.0.1:9000".into()], 0);
+    publish(&endpoints, (1..=500).map(|port| (port, Passing)).chain([(501, Unconfirmed)]));
+    network.faults.lock().extend((1..=500).chain([9000]).map(|port| (port, Fault::BlackHole)));
+
+    assert_eq!(reach_timed(&endpoints).await, (501, 2 * FAILOVER_DELAY));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_instance_that_has_worked_last_is_the_second_attempt() {
+    let (network, endpoints) = catalog_endpoints(&[], 0);
+    publish(&endpoints, (1..=500).map(|port| (port, Passing)));
+    let survivor = reach(&endpoints).await.unwrap();
+    network.faults.lock().extend((1..=500).filter(|port| *port != survivor).map(|port| (port, Fault::BlackHole)));
+
+    for _ in 0..10 {
+        assert_eq!(reach_timed(&endpoints).await, (survivor, ATTEMPT_DELAY));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bounded_probes_find_a_recovered_instance_and_delay_no_connection() {
+    let (network, endpoints) = catalog_endpoints(&["127.0.0.1:9000".into()], 0);
+    publish(&endpoints, (1..=60).map(|port| (port, Passing)));
+    network.faults.lock().extend((1..=60).map(|port| (port, Fault::Refused)));
+    assert_eq!(reach(&endpoints).await.unwrap(), 9000);
+
+    network.faults.lock().values_mut().for_each(|fault| *fault = Fault::BlackHole);
+    for _ in 0..30 {
+        network.attempts.lock().clear();
+        assert_eq!(reach_timed(&endpoints).await, (9000, Duration::ZERO));
+        sleep(BACKOFF_MIN).await;
+        assert!(network.attempts.lock().len() <= 1 + PROBES_MAX);
+    }
+
+    network.faults.lock().remove(&60);
+    for _ in 0..30 {
+        assert_eq!(reach_timed(&endpoints).await.1, Duration::ZERO);
+        sleep(BACKOFF_MIN).await;
+    }
+    assert_eq!(reach(&endpoints).await.unwrap(), 60);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_is_used_as_soon_as_its_agent_confirms_it_again() {
+    let (network, endpoints) = catalog_endpoints(&["127.0.0.1:9000".into()], 0);
+    publish(&endpoints, [(1, Passing)]);
+    network.faults.lock().insert(1, Fault::BlackHole);
+    assert_eq!(reach(&endpoints).await.unwrap(), 9000);
+
+    publish(&endpoints, [(1, Unconfirmed)]);
+    network.faults.lock().clear();
+    publish(&endpoints, [(1, Passing)]);
+    assert_eq!(reach(&endpoints).await.unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -11,7 +11,6 @@ use carrack_base::{
         server_name::SniName,
     },
 };
-use futures::TryFutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
@@ -32,7 +31,7 @@ pub(super) struct UpstreamConnection {
 
 pub(crate) struct Route {
     /// The dialer and the datacenter of each group of addresses.
-    dialers: Vec<(MeshDialer, Option<Name>)>,
+    dialers: Arc<[(MeshDialer, Option<Name>)]>,
     pub(super) endpoints: Arc<Endpoints>,
     /// Dropping these tasks releases the route's subscriptions.
     _catalog_updates: JoinSet<()>,
@@ -40,10 +39,14 @@ pub(crate) struct Route {
 
 impl Route {
     pub(super) async fn connect(&self) -> io::Result<UpstreamConnection> {
-        let handshake = |stream, group: usize| {
-            let (dialer, datacenter) = &self.dialers[group];
-            let datacenter = datacenter.clone();
-            dialer.connect(stream).map_ok(|(stream, peer)| UpstreamConnection { stream, peer, datacenter })
+        let dialers = self.dialers.clone();
+        let handshake = move |stream, group: usize| {
+            let dialers = dialers.clone();
+            async move {
+                let (dialer, datacenter) = &dialers[group];
+                let (stream, peer) = dialer.connect(stream).await?;
+                Ok(UpstreamConnection { stream, peer, datacenter: datacenter.clone() })
+            }
         };
         self.endpoints.connect(handshake).await
     }
@@ -81,7 +84,7 @@ impl RouteBuilder {
 
         let endpoints = Endpoints::new(self.network.clone(), &groups, selection);
         let catalog_updates = self.watch_catalog(upstream, &endpoints);
-        Ok(Arc::new(Route { dialers, endpoints, _catalog_updates: catalog_updates }))
+        Ok(Arc::new(Route { dialers: dialers.into(), endpoints, _catalog_updates: catalog_updates }))
     }
 
     pub(super) fn local_datacenter(&self) -> &Name {
