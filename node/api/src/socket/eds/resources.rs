@@ -1,14 +1,14 @@
 //! The names of EDS resources, and their encoding as Envoy's `ClusterLoadAssignment`.
 
-use std::{fmt, net::SocketAddr, str::FromStr, sync::Arc};
+use std::{fmt, str::FromStr, sync::Arc};
 
 use carrack_authority::{
     catalog::{Endpoint, EndpointHealth, GATEWAY_SERVICE},
     spiffe::{Name, SpiffeError},
 };
-use carrack_proto::envoy_endpoints::{
-    self, Address, ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints, Policy, SocketAddress, UInt32Value,
-};
+use carrack_proto::envoy_endpoints::{self, Address, Policy, SocketAddress, UInt32Value};
+
+use super::messages::{ClusterLoadAssignment, HealthStatus, LbEndpoint, LocalityLbEndpoints};
 
 /// A cluster or a priority counts as fully healthy while its healthy share times this percentage reaches 100 %. With
 /// Envoy's default of 140, the loss of one of two gateways would send some connections to the next datacenter.
@@ -80,7 +80,7 @@ pub(super) fn fail_warnings(endpoints: &[Endpoint]) -> Arc<[Endpoint]> {
 pub(super) fn load_assignment(name: &str, endpoints: &[Endpoint]) -> ClusterLoadAssignment {
     let groups = [CONFIRMED_PRIORITY, UNCONFIRMED_PRIORITY].map(|priority| {
         let members = endpoints.iter().filter(|endpoint| priority_of(endpoint.health) == Some(priority));
-        LocalityLbEndpoints { lb_endpoints: members.map(|endpoint| lb_endpoint(endpoint.address)).collect(), priority }
+        LocalityLbEndpoints { lb_endpoints: members.map(lb_endpoint).collect(), priority }
     });
 
     ClusterLoadAssignment {
@@ -99,14 +99,20 @@ const fn priority_of(health: EndpointHealth) -> Option<u32> {
     }
 }
 
-fn lb_endpoint(address: SocketAddr) -> LbEndpoint {
+fn lb_endpoint(&Endpoint { address, health }: &Endpoint) -> LbEndpoint {
+    // A priority orders only the addresses of one datacenter. Envoy uses a degraded address only if no datacenter of an
+    // aggregate cluster has a healthy one, so dead hosts cannot delay a failover.
+    let status = if health == EndpointHealth::Unconfirmed { HealthStatus::Degraded } else { HealthStatus::Unknown };
+
     let socket_address = SocketAddress { address: address.ip().to_string(), port_value: address.port().into() };
     let address = Address { socket_address: Some(socket_address) };
-    LbEndpoint { endpoint: Some(envoy_endpoints::Endpoint { address: Some(address) }) }
+    LbEndpoint { endpoint: Some(envoy_endpoints::Endpoint { address: Some(address) }), health_status: status.into() }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use super::*;
 
     #[test]
@@ -133,14 +139,16 @@ mod tests {
 
         let assignment = load_assignment("web", &endpoints);
 
-        let expected = [(0, vec![3, 4]), (1, vec![1])].map(|(priority, ports)| LocalityLbEndpoints {
-            lb_endpoints: ports.into_iter().map(address).map(lb_endpoint).collect(),
+        let expected = [(0, &endpoints[2..]), (1, &endpoints[..1])].map(|(priority, members)| LocalityLbEndpoints {
+            lb_endpoints: members.iter().map(lb_endpoint).collect(),
             priority,
         });
         assert_eq!(assignment.endpoints, expected);
+        let statuses = expected.map(|group| group.lb_endpoints[0].health_status());
+        assert_eq!(statuses, [HealthStatus::Unknown, HealthStatus::Degraded]);
         assert_eq!(assignment.policy.unwrap().overprovisioning_factor.unwrap().value, OVERPROVISIONING_PERCENT);
 
         let only_passing = load_assignment("web?passing", &fail_warnings(&endpoints));
-        assert_eq!(only_passing.endpoints[0].lb_endpoints, [lb_endpoint(address(4))]);
+        assert_eq!(only_passing.endpoints[0].lb_endpoints, [lb_endpoint(&endpoints[3])]);
     }
 }
