@@ -2,9 +2,10 @@
 //! the authorization decisions. This file has the fixtures.
 
 mod addresses;
-mod catalog;
+pub(crate) mod catalog;
 mod datacenters;
 mod federation;
+pub(crate) mod keep_alive;
 mod requests;
 mod revocation;
 mod sds;
@@ -142,7 +143,7 @@ impl Envoy {
     }
 
     #[track_caller]
-    fn wait_for_count(&self, suffix: &str, minimum: u64) {
+    pub(crate) fn wait_for_count(&self, suffix: &str, minimum: u64) {
         wait::until(&format!("{suffix} to reach {minimum}"), || {
             let count = self.count(suffix)?;
             wait::holds(count >= minimum, || format!("the count is {count}\n{}", self.log()))

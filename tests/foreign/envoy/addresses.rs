@@ -62,8 +62,14 @@ fn a_list_of_addresses_is_balanced_and_dead_ones_are_skipped() {
     let hung = TcpListener::bind(free_address()).expect("failed to bind the TCP port");
     let dead = [free_address(), free_address(), hung.local_addr().expect("failed to get the socket's address")];
     let list = format!("{},{one},{},{},{two}", dead[0], dead[1], dead[2]);
-    let (_api, [direct, outbound]) = mesh.api([("web", &one), ("web", &list)]);
+    let (api, [direct, outbound]) = mesh.api([("web", &one), ("web", &list)]);
     wait_for_status(direct, 200);
+
+    let healthy = format!("{}.membership_healthy", outbound.port());
+    wait::until("Envoy to find the dead addresses without a client", || {
+        let count = api.count(&healthy)?;
+        wait::holds(count == 2, || format!("{count} addresses are healthy"))
+    });
 
     let load = SteadyLoad::start(move || get(outbound).map(drop));
     load.wait_for(50);
@@ -72,6 +78,29 @@ fn a_list_of_addresses_is_balanced_and_dead_ones_are_skipped() {
 
     drop(first);
     assert_eq!(responders(outbound), ["two"]);
+}
+
+#[test]
+fn addresses_that_have_failed_their_check_are_tried_when_no_other_is_left() {
+    let mesh = open_mesh();
+    let [late, dead] = [(); 2].map(|()| free_address());
+    let outbounds = [(); 2].map(|()| free_address());
+    let list = format!("--upstream=web={}@{late},{dead}", outbounds[0]);
+    let failover = format!("--upstream=web={}@dc2/{dead}@dc1/{late}", outbounds[1]);
+
+    let never_check_again = |configuration: &mut Value| {
+        let clusters = configuration["static_resources"]["clusters"].as_array_mut().unwrap();
+        for check in clusters.iter_mut().filter_map(|cluster| cluster.pointer_mut("/health_checks/0")) {
+            check["no_traffic_interval"] = "3600s".into();
+        }
+    };
+    let _api = mesh.edited_envoy("api", &[&list, &failover, "--trust-domain=ours.test"], never_check_again);
+
+    let program = http_program(free_address(), "late").to_string();
+    let _web = mesh.envoy("web", &["--listen", &late.to_string(), "--to", &program]);
+    for outbound in outbounds {
+        wait_for_status(outbound, 200);
+    }
 }
 
 /// A DNS server that resolves every name to 127.0.0.1, 127.0.0.2 and 127.0.0.3, and to ::1.

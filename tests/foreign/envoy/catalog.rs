@@ -16,7 +16,7 @@ use super::Envoy;
 const SAMPLE_SIZE: usize = 8;
 
 #[track_caller]
-fn start_envoy(host: &Host, service: &str, flags: &str) -> Envoy {
+pub(crate) fn start_envoy(host: &Host, service: &str, flags: &str) -> Envoy {
     Envoy::start(&host.socket, service, &Vec::from_iter(flags.split_whitespace()), |_| {})
 }
 
@@ -40,17 +40,21 @@ fn start_registered_envoy(datacenter: &Datacenter, host: &Host, application: &Ap
     let flags = format!("--listen {listen} --to {} --protocol tcp --insecure-server-first", application.address);
     let envoy = start_envoy(host, "web", &flags);
 
+    register_sidecar(datacenter, host, listen, application.address);
+    envoy
+}
+
+/// Registers an application as `web`, with a sidecar at `listen`.
+pub(crate) fn register_sidecar(datacenter: &Datacenter, host: &Host, listen: SocketAddr, application: SocketAddr) {
     let service = json!({
         "Name": "web",
         "Address": listen.ip().to_string(),
-        "Port": application.address.port(),
+        "Port": application.port(),
         "Connect": { "SidecarService": { "Port": listen.port() } },
     });
     let client = host.agent.client().with_token(&datacenter.cluster.token);
     let response = client.send("PUT", "/v1/agent/service/register", Some(&service)).expect("no response");
     assert_eq!(response.status, 200, "{}", response.body);
-
-    envoy
 }
 
 #[test]

@@ -2,13 +2,18 @@
 //! (SDS), authorization decisions (`ext_authz`) and the addresses of registered instances (EDS) from the agent.
 
 mod clusters;
+mod health_checks;
+mod keep_alive;
 mod queries;
 mod upstreams;
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS_BY_DOMAIN};
-use carrack_authority::spiffe::{Name, TrustDomain};
+use carrack_authority::{
+    spiffe::{Name, TrustDomain},
+    text::duration,
+};
 use carrack_client::endpoints::LIST_AGENT_ROOTS;
 use carrack_ports::error_chain::format_chain;
 use clap::{Args, Subcommand, ValueEnum};
@@ -16,6 +21,7 @@ use serde_json::{Value, json};
 
 use self::{
     clusters::{Endpoints, circuit_breakers, keepalive_socket_options, retry_backoff, with_http2},
+    keep_alive::{close_after_503_filter, limit_connection_age},
     queries::ReadableQueries,
 };
 use super::mesh_args::MeshArgs;
@@ -86,6 +92,17 @@ pub struct BootstrapArgs {
     /// that sends nothing can then read everything the application sends; prefer `carrack proxy`
     #[arg(long)]
     pub insecure_server_first: bool,
+    /// Ask HTTP clients to reconnect once their connection has this age, such as 30s, so that they leave an instance in
+    /// maintenance and reach new ones; 0s never asks. Needs Envoy 1.32
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration::parse)]
+    pub http_connection_age: Duration,
+    /// Serve requests that offer an upgrade to TLS, as Java's Apache HttpClient does, instead of responding with 403.
+    /// Needs Envoy 1.34
+    #[arg(long)]
+    pub ignore_tls_upgrade: bool,
+    /// Interval between Envoy's health checks of each address, for upstreams that can have several; 0s disables them
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
+    pub upstream_check_interval: Duration,
     /// Reject revoked certificates in the TLS handshake, also those of upstreams, with CRLs from the agent
     #[arg(long)]
     pub crl: bool,
@@ -138,6 +155,10 @@ fn extension(name: &str, kind: &str, mut settings: Value) -> Value {
     json!({ "name": name, "typed_config": settings })
 }
 
+fn protobuf_duration(duration: Duration) -> String {
+    format!("{}s", duration.as_secs_f64())
+}
+
 fn socket_address(address: SocketAddr) -> Value {
     json!({ "socket_address": { "address": address.ip().to_string(), "port_value": address.port() } })
 }
@@ -174,9 +195,13 @@ fn inbound_validation() -> Value {
     json!({ "default_validation_context": {}, "validation_context_sds_secret_config": secret(ROOTS_BY_DOMAIN) })
 }
 
+fn tls_parameters() -> Value {
+    json!({ "tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3" })
+}
+
 fn tls(service: &Name, validation: &Value) -> Value {
     json!({
-        "tls_params": { "tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3" },
+        "tls_params": tls_parameters(),
         "tls_certificate_sds_secret_configs": [secret(service.as_str())],
         "combined_validation_context": validation,
     })
@@ -202,6 +227,21 @@ impl BootstrapArgs {
         self.mesh.upstreams.is_empty() || self.mesh.listen.is_some() || self.mesh.to.is_some()
     }
 
+    fn check_protocol_flags(&self) -> Result<(), CliError> {
+        if self.insecure_server_first && self.protocol != Protocol::Tcp {
+            let message = "--insecure-server-first applies only to TCP";
+            return Err(CliError::usage(message, "add --protocol tcp, or remove --insecure-server-first"));
+        }
+
+        let has_http_flag = self.ignore_tls_upgrade || !self.http_connection_age.is_zero();
+        let serves_http = self.protocol == Protocol::Http && self.has_inbound_listener();
+        if has_http_flag && !serves_http {
+            let message = "--http-connection-age and --ignore-tls-upgrade apply only to an inbound HTTP listener";
+            return Err(CliError::usage(message, "pass them for the destination's sidecar, without --protocol tcp"));
+        }
+        Ok(())
+    }
+
     fn configuration(
         &self,
         selection: &NamespaceSelection,
@@ -209,10 +249,7 @@ impl BootstrapArgs {
         read_trust_domain: impl FnOnce() -> Result<TrustDomain, CliError>,
         read_queries: impl FnOnce() -> Result<ReadableQueries, CliError>,
     ) -> Result<Value, CliError> {
-        if self.insecure_server_first && self.protocol != Protocol::Tcp {
-            let message = "--insecure-server-first applies only to TCP";
-            return Err(CliError::usage(message, "add --protocol tcp, or remove --insecure-server-first"));
-        }
+        self.check_protocol_flags()?;
 
         let service = &self.service.resolve_in(selection)?;
         let mesh = &self.mesh;
@@ -234,7 +271,8 @@ impl BootstrapArgs {
             configured => configured.clone(),
         };
         for upstream in &upstreams {
-            let (listener, upstream_clusters) = upstreams::build(service, upstream, &upstreams, trust_domain.as_ref())?;
+            let (listener, upstream_clusters) =
+                upstreams::build(service, upstream, &upstreams, trust_domain.as_ref(), self.upstream_check_interval)?;
             listeners.push(listener);
             clusters.extend(upstream_clusters);
         }
@@ -277,7 +315,7 @@ impl BootstrapArgs {
         );
 
         let filters = match self.protocol {
-            Protocol::Http => vec![http(program)],
+            Protocol::Http => vec![http(program, self)],
             Protocol::Tcp => {
                 let authorization = json!({
                     "stat_prefix": "inbound", "grpc_service": agent_grpc_service(), "transport_api_version": "V3", "include_peer_certificate": true,
@@ -313,7 +351,7 @@ fn agent(socket: &str) -> Value {
 }
 
 /// Builds the HTTP connection manager, which normalizes each request's path and authorizes the request with the agent.
-fn http(program: &Endpoints<'_>) -> Value {
+fn http(program: &Endpoints<'_>, arguments: &BootstrapArgs) -> Value {
     let authorization = json!({
         "grpc_service": agent_grpc_service(),
         "transport_api_version": "V3",
@@ -339,10 +377,10 @@ fn http(program: &Endpoints<'_>) -> Value {
         { "match": { "prefix": "/" }, "route": route(PROGRAM) },
     ]);
 
-    let manager = json!({
+    let mut manager = json!({
         "stat_prefix": "inbound",
         "route_config": { "name": "inbound", "virtual_hosts": [{ "name": "all", "domains": ["*"], "routes": routes }] },
-        "http_filters": [authorization, router],
+        "http_filters": [close_after_503_filter(), authorization, router],
         "upgrade_configs": [{ "upgrade_type": "websocket" }],
         "normalize_path": true,
         "merge_slashes": true,
@@ -352,6 +390,15 @@ fn http(program: &Endpoints<'_>) -> Value {
         // identity to the application.
         "set_current_client_cert_details": { "uri": true, "chain": true },
     });
+
+    // Older versions of Envoy reject these fields, so they are opt-in.
+    if !arguments.http_connection_age.is_zero() {
+        limit_connection_age(&mut manager, arguments.http_connection_age);
+    }
+    if arguments.ignore_tls_upgrade {
+        manager["http_protocol_options"] = json!({ "ignore_http_11_upgrade": [{ "prefix": "TLS/" }] });
+    }
+
     let kind = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
     extension("envoy.filters.network.http_connection_manager", kind, manager)
 }
@@ -460,6 +507,38 @@ mod tests {
 
         let error = queries::resolve_all(upstreams("query:db=127.0.0.1:1"), || Ok(queries())).err().unwrap();
         assert!(error.report().contains("query:read"), "{error}");
+    }
+
+    #[test]
+    fn only_upstreams_with_a_choice_of_addresses_are_checked() {
+        let checked = |flags: &[&str]| {
+            let upstreams =
+                ["--upstream=a=127.0.0.1:1@10.0.0.1:1", "--upstream=b=127.0.0.1:2@dc1/catalog@dc2/10.0.0.1:1"];
+            let configuration = printed(&[&["--to=program.test:1"], &upstreams[..], flags].concat());
+
+            let clusters = configuration["static_resources"]["clusters"].as_array().unwrap();
+            let checked = clusters.iter().filter(|cluster| cluster["health_checks"].is_array());
+            checked.map(|cluster| cluster["name"].clone()).collect::<Value>()
+        };
+
+        assert_eq!(checked(&[]), json!(["upstream_b@dc1", "upstream_b@dc2"]));
+        assert_eq!(checked(&["--upstream-check-interval=0s"]), json!([]));
+    }
+
+    #[test]
+    fn fields_of_newer_envoys_need_a_flag_and_an_http_listener() {
+        for (flag, field) in [
+            ("--http-connection-age=30s", "http1_safe_max_connection_duration"),
+            ("--ignore-tls-upgrade", "ignore_http_11_upgrade"),
+        ] {
+            assert!(!printed(&[]).to_string().contains(field));
+            assert!(printed(&[flag]).to_string().contains(field));
+
+            for conflict in ["--protocol=tcp", "--upstream=db=127.0.0.1:1"] {
+                let line = CommandLine::parse_from(["bootstrap", "web", flag, conflict]);
+                assert!(line.arguments.check_protocol_flags().is_err(), "{flag} {conflict}");
+            }
+        }
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub(super) const ATTEMPTS_PER_NAME: usize = 16;
 /// Connection attempts for each IP address of a list. Concurrent connections share one round-robin position, so an
 /// attempt can repeat an address that has not been ejected yet.
 const ATTEMPTS_PER_ADDRESS: usize = 3;
+/// The connect timeout if there are several addresses. A client waits this long for each one that drops packets.
+pub(super) const FAILOVER_CONNECT_TIMEOUT: &str = "2s";
 /// The limit of each circuit breaker. Envoy's defaults are 1,024 connections or requests, and 3 retries.
 const CIRCUIT_BREAKER_LIMIT: u32 = 65_536;
 /// How long Envoy delays its startup for a cluster's first list. It still accepts a later list. Without a limit, one
@@ -164,8 +166,8 @@ pub(super) fn failover_cluster(name: &str, members: &[Value]) -> Value {
 fn load_balancer_settings() -> Value {
     json!({
         // With this threshold, Envoy uses ejected addresses only when all are ejected. By default it does so once half
-        // of them are.
-        "healthy_panic_threshold": { "value": 0.1 },
+        // of them are. Envoy truncates the value to a whole percent, and never uses them with 0.
+        "healthy_panic_threshold": { "value": 1 },
         // By default an ejection reaches the worker threads up to a second later, and retries can run out meanwhile.
         "update_merge_window": "0s",
     })
@@ -174,8 +176,7 @@ fn load_balancer_settings() -> Value {
 /// Configures outlier detection to eject an address after one failed connection. Error responses from the application
 /// do not count.
 fn add_failover(cluster: &mut Value) {
-    // Use a shorter timeout, because a client waits this long for each address that drops packets.
-    cluster["connect_timeout"] = "2s".into();
+    cluster["connect_timeout"] = FAILOVER_CONNECT_TIMEOUT.into();
     cluster["outlier_detection"] = json!({
         "split_external_local_origin_errors": true,
         "consecutive_local_origin_failure": 1,
@@ -188,6 +189,11 @@ fn add_failover(cluster: &mut Value) {
         "max_ejection_time": "30s",
     });
     cluster["common_lb_config"] = load_balancer_settings();
+}
+
+/// Returns whether Envoy has an alternative to an address of this cluster.
+pub(super) fn has_failover(cluster: &Value) -> bool {
+    cluster.get("outlier_detection").is_some()
 }
 
 pub(super) fn circuit_breakers() -> Value {

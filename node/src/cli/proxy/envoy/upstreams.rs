@@ -1,14 +1,18 @@
 //! The Envoy listeners and clusters of upstreams. Each datacenter has its own cluster, because it has its own SNI and
 //! SPIFFE ID, even if the addresses are those of the same gateways.
 
+use std::time::Duration;
+
 use carrack_api::socket::{EndpointResource, ROOTS};
 use carrack_authority::spiffe::{Name, TrustDomain};
 use carrack_proxy::{GATEWAY_HANDSHAKES_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget};
 use serde_json::{Value, json};
 
 use super::{
-    clusters::{ATTEMPTS_PER_NAME, Endpoints, catalog_cluster, failover_cluster},
-    extension, listener, secret, tcp_proxy, tls,
+    clusters::{ATTEMPTS_PER_NAME, Endpoints, catalog_cluster, failover_cluster, has_failover},
+    extension,
+    health_checks::add_health_checks,
+    listener, secret, tcp_proxy, tls,
 };
 use crate::cli::{error::CliError, proxy::mesh_args::sni_error};
 
@@ -30,6 +34,7 @@ pub(super) fn build(
     resolved: &ResolvedUpstream,
     all_upstreams: &[ResolvedUpstream],
     trust_domain: Option<&TrustDomain>,
+    check_interval: Duration,
 ) -> Result<(Value, Vec<Value>), CliError> {
     let upstream = &resolved.upstream;
     let name = upstream_name(upstream, all_upstreams);
@@ -43,6 +48,10 @@ pub(super) fn build(
         let sni = trust_domain.map_or_else(|| Ok(group.sni.clone()), |domain| upstream.sni(group, domain));
         if let Some(sni) = sni.map_err(sni_error)? {
             context["sni"] = sni.as_str().into();
+        }
+
+        if has_failover(&cluster) && !check_interval.is_zero() {
+            add_health_checks(&mut cluster, context["sni"].as_str(), check_interval);
         }
 
         let kind = "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
