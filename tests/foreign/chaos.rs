@@ -7,6 +7,7 @@
 mod faults;
 mod procedures;
 mod programs;
+mod sidecars;
 mod workloads;
 
 use std::{collections::BTreeSet, env, fs, path::Path, process::Command, thread, time::Duration};

@@ -34,6 +34,22 @@ pub(super) fn launcher(directory: &Path, number: usize) -> PathBuf {
     path
 }
 
+/// Returns the nftables expression that matches the packets of the process `number`.
+pub(super) fn sent_by(number: usize) -> String {
+    format!("meta skgid {}", FIRST_GROUP + number)
+}
+
+/// Replaces the firewall's rules, each of which ends with a semicolon.
+pub(super) fn set_firewall(rules: &str) {
+    let table = format!(
+        "add table inet chaos; flush table inet chaos; \
+         table inet chaos {{ chain output {{ type filter hook output priority 0; {rules}}}; }}"
+    );
+
+    let output = Command::new("nft").arg(&table).output().expect("failed to run `nft` (from nftables)");
+    assert!(output.status.success(), "{table}: {output:?}");
+}
+
 /// A seeded sequence of numbers.
 pub(super) struct Random(DefaultHasher);
 
@@ -87,7 +103,7 @@ impl Target<'_> {
 
     /// Returns the nftables expressions that match the target's packets.
     fn packets(&self, number: usize) -> Vec<String> {
-        let sent = |http: u16| format!("meta skgid {} tcp sport != {http}", FIRST_GROUP + number);
+        let sent = |http: u16| format!("{} tcp sport != {http}", sent_by(number));
         match self {
             Self::Server(server) => {
                 let received =
@@ -176,13 +192,6 @@ impl<'a> Faults<'a> {
             self.targets[*number].packets(*number).iter().map(|packets| format!("{packets} {verdict}; ")).collect()
         });
 
-        let rules = String::from_iter(rules);
-        let table = format!(
-            "add table inet chaos; flush table inet chaos; \
-             table inet chaos {{ chain output {{ type filter hook output priority 0; {rules}}}; }}"
-        );
-
-        let output = Command::new("nft").arg(&table).output().expect("failed to run `nft` (from nftables)");
-        assert!(output.status.success(), "{table}: {output:?}");
+        set_firewall(&String::from_iter(rules));
     }
 }
