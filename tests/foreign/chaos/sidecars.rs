@@ -26,7 +26,7 @@ use crate::{
     isolation,
 };
 
-/// The number of instances that vanish at once.
+/// The number of instances that vanish together.
 const CROWD_SIZE: usize = 10;
 /// A request that was sent to a vanished host fails only after this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -98,6 +98,7 @@ fn send_requests(address: SocketAddr, reuses_connections: bool, shared_tally: &W
 }
 
 /// Waits until every client reaches `application`, and reports the requests since the previous call.
+#[expect(clippy::print_stdout, reason = "the report is part of the test's output")]
 fn expect_move(clients: &[Client], event: &str, application: &str, failures_max: usize) {
     clients.iter().for_each(|client| client.wait_to_reach(application));
 

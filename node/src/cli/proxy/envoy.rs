@@ -92,8 +92,8 @@ pub struct BootstrapArgs {
     /// that sends nothing can then read everything the application sends; prefer `carrack proxy`
     #[arg(long)]
     pub insecure_server_first: bool,
-    /// Ask HTTP clients to reconnect once their connection has this age, such as 30s, so that they leave an instance in
-    /// maintenance and reach new ones; 0s never asks. Needs Envoy 1.32
+    /// Close HTTP connections gracefully at this age, such as 30s, so that clients leave an instance in maintenance and
+    /// reach new ones; 0s is unlimited. Needs Envoy 1.32
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration::parse)]
     pub http_connection_age: Duration,
     /// Serve requests that offer an upgrade to TLS, as Java's Apache HttpClient does, instead of responding with 403.

@@ -1,5 +1,5 @@
 //! Moves HTTP clients that reuse their connections. A client's sidecar selects an instance only for a new connection,
-//! so the instance's Envoy asks the client to reconnect, with `Connection: close` or `GOAWAY`.
+//! so the instance's Envoy signals the client to reconnect, with `Connection: close` or `GOAWAY`.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(super) fn close_after_503_filter() -> Value {
     filter
 }
 
-/// Makes the HTTP connection manager close the connections that are older than `age`.
+/// Configures the HTTP connection manager to close the connections that are older than `age`.
 pub(super) fn limit_connection_age(manager: &mut Value, age: Duration) {
     manager["common_http_protocol_options"] = json!({ "max_connection_duration": protobuf_duration(age) });
     // Otherwise Envoy closes an idle HTTP/1 connection without notice, and loses a request that is on its way.
