@@ -158,10 +158,10 @@ async fn clients_learn_the_datacenter_from_the_agent() {
     assert_eq!(datacenter.get("/v1/agent/members").managed().ok().await, json!([member]));
     datacenter.get("/v1/agent/self").expect(403).await;
 
-    // Any token may read the datacenter, which appears in every leaf. The rest requires `agent:read`.
+    // Any token may read the datacenter, which appears in every leaf. A service's token also gets the node's name.
     let (secret, _) = datacenter.service_token("web").await;
-    let datacenter_only = json!({ "Config": { "Datacenter": "dc1" } });
-    assert_eq!(datacenter.get("/v1/agent/self").token(&secret).ok().await, datacenter_only);
+    let names_only = json!({ "Config": { "Datacenter": "dc1", "NodeName": "a" } });
+    assert_eq!(datacenter.get("/v1/agent/self").token(&secret).ok().await, names_only);
 
     let reader = datacenter.token_with_rules("reader", r#"agent_prefix "" { policy = "read" }"#).await;
     let read = datacenter.get("/v1/agent/self").token(&reader).ok().await;
