@@ -1,5 +1,8 @@
 //! Abstraction over the transport below TLS. Production uses TCP, and the simulator uses a simulated network.
 
+pub mod http_client;
+pub mod lookup;
+pub mod race;
 pub mod relay;
 mod send_queue;
 
@@ -24,7 +27,7 @@ pub trait Network: Send + Sync {
     /// Listens on a local address.
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listen>>>;
 
-    /// Connects to `host:port`.
+    /// Connects to any address of `host:port`.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
         self.connect_with_local_address(address).map_ok(|(stream, _)| stream).boxed()
     }
@@ -54,7 +57,8 @@ impl Network for Tcp {
     fn connect_with_local_address(&self, address: &str) -> BoxFuture<'static, io::Result<(BoxedStream, SocketAddr)>> {
         let address = address.to_owned();
         async move {
-            let stream = TcpStream::connect(address).await?;
+            let addresses = lookup::resolve(&address).await?;
+            let stream = race::connect_to_any(&addresses, TcpStream::connect).await?;
             enable_nodelay(&stream);
 
             let local_address = stream.local_addr()?;
@@ -65,7 +69,7 @@ impl Network for Tcp {
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let address = address.to_owned();
-        async move { Ok(tokio::net::lookup_host(address).await?.collect()) }.boxed()
+        async move { lookup::resolve(&address).await }.boxed()
     }
 }
 

@@ -16,10 +16,10 @@ use futures::future::{BoxFuture, FutureExt, ready};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpListener, TcpStream, lookup_host},
+    net::{TcpListener, TcpStream},
 };
 
-use super::{bind, enable_nodelay, send_queue::SendQueue};
+use super::{bind, enable_nodelay, lookup, send_queue::SendQueue};
 use crate::log;
 
 /// TCP keepalive settings. A dead peer on an idle connection is detected after 30 s + 3 × 10 s.
@@ -107,7 +107,7 @@ impl RelayNetwork for RelayTcp {
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let address = address.to_owned();
-        async move { Ok(lookup_host(address).await?.collect()) }.boxed()
+        async move { lookup::resolve(&address).await }.boxed()
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<BoxedRelayStream>> {

@@ -24,7 +24,7 @@ use super::{
     clock::{TlsClock, timestamp},
     config::{bundle_endpoint_client, signature_algorithms},
 };
-use crate::http_proxy::with_environment_proxy;
+use crate::{http_proxy::with_environment_proxy, network::http_client::builder_with_timeout};
 
 const OUTSIDE_VALIDITY: &str =
     "the endpoint's certificate has expired or is not valid yet; check the clocks, or ask its operator to renew it";
@@ -141,7 +141,7 @@ pub fn https_spiffe_client(
     timeout: Duration,
 ) -> reqwest::Result<reqwest::Client> {
     let config = bundle_endpoint_client(Arc::new(EndpointVerifier { id, roots }), clock);
-    let builder = reqwest::Client::builder().https_only(true).redirect(redirects).referer(false).timeout(timeout);
+    let builder = builder_with_timeout(timeout).https_only(true).redirect(redirects).referer(false);
     with_environment_proxy(builder).tls_backend_preconfigured(config).build()
 }
 

@@ -3,7 +3,7 @@
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use carrack_authority::x509::pem::{self, PemError};
-use carrack_base::http_proxy::with_environment_proxy;
+use carrack_base::{http_proxy::with_environment_proxy, network::http_client::builder_with_timeout};
 use carrack_ports::error_chain::format_chain;
 use reqwest::{Url, redirect::Policy};
 use rustls_pki_types::CertificateDer;
@@ -109,8 +109,7 @@ impl RemoteEndpoint {
 
     fn build_client(&self, timeout: Duration, redirects: Policy) -> Result<reqwest::Client, EndpointError> {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        let builder =
-            with_environment_proxy(reqwest::Client::builder()).redirect(redirects).referer(false).timeout(timeout);
+        let builder = with_environment_proxy(builder_with_timeout(timeout)).redirect(redirects).referer(false);
 
         let builder = match self.roots()? {
             Some(roots) => {

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -18,10 +18,11 @@ use carrack_base::{
     file_worker,
     http_proxy::{is_loopback_host, proxy_for},
     input_file::read_text,
+    network::http_client::{builder_with_timeout, resolve_host},
 };
 use reqwest::{
     Method, Proxy, StatusCode, Url,
-    dns::{Addrs, Name, Resolve, Resolving},
+    dns::{Name, Resolve, Resolving},
     header::{CONTENT_TYPE, LOCATION},
     redirect::Policy,
 };
@@ -260,7 +261,7 @@ impl Connection {
         proxy: Option<String>,
         real_host: Option<&str>,
     ) -> Result<reqwest::Client, String> {
-        let mut builder = reqwest::Client::builder().no_proxy().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
+        let mut builder = builder_with_timeout(REQUEST_TIMEOUT).no_proxy().redirect(Policy::none());
         if let Some(proxy) = proxy {
             // The value may contain a password, so the error does not repeat it.
             builder = builder.proxy(Proxy::all(proxy).map_err(|_| "HTTPS_PROXY or ALL_PROXY is not a valid URL")?);
@@ -377,11 +378,7 @@ struct FixedHostResolver(String);
 
 impl Resolve for FixedHostResolver {
     fn resolve(&self, _: Name) -> Resolving {
-        let host = self.0.clone();
-        Box::pin(async move {
-            let addresses = tokio::net::lookup_host((host.as_str(), 0)).await?;
-            Ok(Box::new(addresses.collect::<Vec<SocketAddr>>().into_iter()) as Addrs)
-        })
+        resolve_host(&self.0)
     }
 }
 
