@@ -19,6 +19,7 @@ use tokio::{
 };
 
 use self::inspector::Inspector;
+pub(crate) use self::inspector::process_age;
 use crate::{
     cgroup::{Inspection, Workload},
     file_worker, log, os,

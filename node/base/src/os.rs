@@ -8,7 +8,7 @@ pub(crate) use self::linux::*;
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use std::{fs, path::PathBuf};
+    use std::{fs, path::PathBuf, time::Duration};
 
     use rustix::{
         fs::{Access, access},
@@ -23,6 +23,11 @@ mod linux {
         let now = clock_gettime(ClockId::Boottime);
         let rate = clock_ticks_per_second();
         now.tv_sec.unsigned_abs() * rate + now.tv_nsec.unsigned_abs() * rate / 1_000_000_000
+    }
+
+    /// Returns the time that has passed since a value of [`ticks_since_boot`], rounded down to seconds.
+    pub(crate) fn elapsed_since(ticks: u64) -> Duration {
+        Duration::from_secs(ticks_since_boot().saturating_sub(ticks) / clock_ticks_per_second())
     }
 
     /// Returns the path of a process's executable, or `None` if the process has exited or this process lacks the
@@ -67,6 +72,12 @@ mod fallback {
     #[cfg(not(target_os = "linux"))]
     pub(crate) const fn ticks_since_boot() -> u64 {
         0
+    }
+
+    /// Fallback for systems other than Linux, where no process has a known start time.
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) const fn elapsed_since(_ticks: u64) -> std::time::Duration {
+        std::time::Duration::MAX
     }
 
     /// Fallback for systems other than Linux. It always fails, so that the caller warns that debuggers are not blocked.

@@ -1,7 +1,7 @@
 //! Tests that start programs, in a separate process. A child holds its parent's locks and sockets until it execs, and
 //! the library's tests expect a dropped lock or socket to be released immediately.
 
-use std::fs;
+use std::{fs, time::SystemTime};
 
 use carrack_base::leaf_files::{ParseReloadHookError, ReloadHook, ReloadHookError, ReloadSignal};
 use rustix::process::Signal;
@@ -36,4 +36,21 @@ async fn signal_is_sent_to_the_process_in_the_pid_file() {
     for text in ["HUP", "HUP:", "KILL:/run/a.pid", "hup:/run/a.pid", "1:/run/a.pid"] {
         assert_eq!(text.parse::<ReloadSignal>(), Err(ParseReloadHookError::NoSignal), "{text}");
     }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_process_that_is_newer_than_the_pid_file_receives_no_signal() {
+    let mut child = std::process::Command::new("sleep").arg("600").spawn().expect("failed to start the child");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, child.id().to_string()).expect("failed to write the PID file");
+    file.as_file().set_modified(SystemTime::UNIX_EPOCH).expect("failed to set the file's time");
+
+    let hook = ReloadHook::Signal(format!("TERM:{}", file.path().display()).parse().expect("a signal"));
+    let result = hook.run().await;
+    child.kill().expect("failed to kill the child");
+    let status = child.wait().expect("failed to wait for the child");
+
+    assert!(matches!(result, Err(ReloadHookError::StalePidFile { .. })), "{result:?}");
+    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(Signal::KILL.as_raw()));
 }

@@ -16,7 +16,7 @@ use rustix::{
 };
 use tokio::{process::Command, runtime::Handle, time::timeout};
 
-use crate::{file_worker, input_file::read_text};
+use crate::{file_worker, input_file::read_text, local_sockets::process_age};
 
 /// Timeout for a reload command. When it expires, the command's whole process group is killed.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,6 +27,8 @@ const SHELL_OPERATORS: [&str; 7] = ["&&", "||", "|", "&", ">", ">>", "<"];
 const SECRET_ENV_PREFIXES: [&str; 2] = ["CARRACK_", "CONSUL_"];
 /// Maximum size of a PID file. Some programs write more lines after the PID: `postmaster.pid` has eight lines.
 const PID_FILE_BYTES_MAX: usize = 4096;
+/// How much older than its process a PID file may appear. The file's time is on the wall clock, which can be adjusted.
+const PID_FILE_CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 /// The signals that programs use to reload their files or to restart.
 const SIGNALS: [(&str, Signal); 6] = [
     ("HUP", Signal::HUP),
@@ -71,6 +73,13 @@ pub enum ReloadHookError {
     /// The PID file is unreadable or contains no valid PID.
     #[error("cannot read a process ID from {}; check that the program is running", .0.display())]
     NoProcess(PathBuf, #[source] Option<io::Error>),
+    /// The process started after the PID file was written.
+    #[error(
+        "the PID file {} is older than process {pid}, which is probably another program, so no signal was sent; start \
+         the program, or `touch` the file if the ID is correct",
+        path.display()
+    )]
+    StalePidFile { path: PathBuf, pid: i32 },
     /// The signal could not be sent.
     #[error("cannot send the signal to process {0}")]
     NotSignalled(i32, #[source] Errno),
@@ -195,20 +204,41 @@ impl FromStr for ReloadSignal {
 
 impl ReloadSignal {
     async fn send(&self) -> Result<(), ReloadHookError> {
-        let read = first_line(&self.pid_file).await;
-        let text = read.map_err(|source| ReloadHookError::NoProcess(self.pid_file.clone(), Some(source)))?;
+        let read = read_pid_file(&self.pid_file).await;
+        let (text, file_age) =
+            read.map_err(|source| ReloadHookError::NoProcess(self.pid_file.clone(), Some(source)))?;
 
         // Require a positive PID, because `kill` treats zero and negative numbers as process groups.
         let id = text.trim().parse::<i32>().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
         let id = id.ok_or_else(|| ReloadHookError::NoProcess(self.pid_file.clone(), None))?;
 
-        kill_process(id, self.signal).map_err(|source| ReloadHookError::NotSignalled(id.as_raw_nonzero().get(), source))
+        if is_reused(id, file_age) {
+            return Err(ReloadHookError::StalePidFile { path: self.pid_file.clone(), pid: id.as_raw_pid() });
+        }
+        kill_process(id, self.signal).map_err(|source| ReloadHookError::NotSignalled(id.as_raw_pid(), source))
     }
 }
 
-async fn first_line(path: &Path) -> io::Result<String> {
+/// Returns the first line of a PID file, and the time since the file was written.
+async fn read_pid_file(path: &Path) -> io::Result<(String, Duration)> {
+    // The time is read last, so that it is never older than the text.
     let text = read_text(path, PID_FILE_BYTES_MAX).await?;
-    Ok(text.lines().next().unwrap_or_default().to_owned())
+    let modified = file_worker::run(path, |path| path.metadata()?.modified()).await?;
+
+    // A time in the future counts as the present.
+    let age = modified.elapsed().unwrap_or_default();
+    Ok((text.lines().next().unwrap_or_default().to_owned(), age))
+}
+
+/// Returns whether the process started after its ID was written to a file of this age. A program that crashes leaves its
+/// PID file behind, and the kernel can then give the ID to any process.
+fn is_reused(id: Pid, file_age: Duration) -> bool {
+    // A container's main program always has the ID 1, so an image can contain its PID file.
+    if id.is_init() {
+        return false;
+    }
+
+    process_age(id.as_raw_pid()).is_some_and(|age| age < file_age.saturating_sub(PID_FILE_CLOCK_TOLERANCE))
 }
 
 /// The action that notifies a program that its certificate files have changed.

@@ -1,10 +1,11 @@
 //! Reads the cgroup of a socket's peer from `/proc`, and checks that its process ID was not reused.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, time::Duration};
 
 use crate::{
     cgroup::{Inspection, PidNamespace, Workload, identify},
     input_file::read_bytes,
+    os,
 };
 
 /// Maximum size of a file in `/proc/PID`. The largest has one path of up to 4 KiB for each cgroup hierarchy.
@@ -23,7 +24,7 @@ pub(super) struct Inspector {
 impl Inspector {
     pub(super) fn new(inspection: Inspection) -> io::Result<Self> {
         // The kernel reports a peer's process ID in this process's PID namespace.
-        if fs::read_link("/proc/self").ok().is_none_or(|own| own != Path::new(&std::process::id().to_string())) {
+        if !has_own_proc() {
             return Err(io::Error::other("identifying pods, units or cgroups needs Linux, and the agent's own /proc"));
         }
 
@@ -50,6 +51,21 @@ impl Inspector {
             ))),
         }
     }
+}
+
+/// Returns how long a process has been running, or `None` if `/proc` does not show it.
+pub(crate) fn process_age(pid: i32) -> Option<Duration> {
+    if !has_own_proc() {
+        return None;
+    }
+
+    let stat = read(&pid.to_string(), "stat").ok()?;
+    start_time(&stat).map(os::elapsed_since)
+}
+
+/// Returns whether `/proc` belongs to this process's PID namespace.
+fn has_own_proc() -> bool {
+    fs::read_link("/proc/self").is_ok_and(|own| own == Path::new(&std::process::id().to_string()))
 }
 
 fn read(process: &str, file: &str) -> io::Result<String> {
