@@ -5,6 +5,7 @@
 //! at bootstrap.
 
 mod address_warnings;
+mod advertised_names;
 pub mod agent;
 mod audit;
 mod backup;
@@ -314,6 +315,7 @@ impl<C> LoadedConfig<C> {
 pub fn load(layers: &Layers, purpose: Purpose) -> Result<LoadedConfig, ConfigError> {
     let mut loaded = load_as(layers, &key::SERVER, |reader| validate::config(reader, purpose), Config::values)?;
     loaded.warnings.extend(unused::server_warnings(&loaded, layers));
+    loaded.warnings.extend(advertised_names::warnings(&loaded.config.advertise));
     loaded.warnings.extend(backup::warning(&loaded.config));
     loaded.warnings.extend(key_encryption::warnings(&loaded.config));
     loaded.warnings.extend(crate::http_proxy::warnings(&layers.environment));

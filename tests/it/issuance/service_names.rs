@@ -88,6 +88,11 @@ fn an_agent_renews_its_leaf_when_the_dns_names_change() {
         assert_refused(&cluster, &["api", "--dns", name], phrase);
     }
 
+    for (address, is_warned) in [("192.0.2.7/32", true), ("fd00::7/128", true), ("192.0.2.8", false)] {
+        let added = cluster.carrack(&["service", "names", "api", "--ip", address]);
+        assert_eq!((added.code, added.errors.contains("is a range")), (Some(0), is_warned), "{}", added.errors);
+    }
+
     assert!(agent.stop(), "{}", agent.log());
 }
 

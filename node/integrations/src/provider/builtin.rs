@@ -357,7 +357,7 @@ pub fn server_alt_names(cluster: &Cluster, member: &Member, added: &HostNames) -
         }
     }
 
-    // Skip node names that are not valid DNS names. Clients reach such a server by its address.
+    // Skip invalid DNS names. The configuration warns about an advertised one, and clients do not need the node name.
     let mut dns: Vec<DnsName> = dns.iter().filter_map(|name| name.to_ascii_lowercase().parse().ok()).collect();
     dns.extend(added.dns.iter().cloned());
     addresses.extend(&added.ips);

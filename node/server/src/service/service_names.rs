@@ -199,8 +199,14 @@ impl NamesUpdate {
         }
     }
 
-    /// Warns about the added IP addresses that do not identify this service alone.
+    /// Warns about probable mistakes in the added IP addresses and ranges.
     pub fn warnings(&self, state: &State) -> Vec<Warning> {
+        let ranges = self.add.iter().filter_map(warn_about_single_address_range);
+        ranges.chain(self.warn_about_shared_addresses(state)).take(WARNINGS_MAX).collect()
+    }
+
+    /// Warns about the added IP addresses that do not identify this service alone.
+    fn warn_about_shared_addresses(&self, state: &State) -> Vec<Warning> {
         let mut messages = Vec::new();
 
         for name in self.add.iter().filter(|name| name.as_network().is_some()) {
@@ -218,8 +224,23 @@ impl NamesUpdate {
             }
         }
 
-        messages.into_iter().take(WARNINGS_MAX).map(|text| Warning::new(WarningCode::SharedIpAddress, text)).collect()
+        messages.into_iter().map(|text| Warning::new(WarningCode::SharedIpAddress, text)).collect()
     }
+}
+
+/// Such a range stays a range, because certificates would otherwise gain an address that no client has requested.
+fn warn_about_single_address_range(name: &LeafName) -> Option<Warning> {
+    let range = name.as_network()?;
+    if name.as_address().is_some() || range.prefix_len() < range.max_prefix_len() {
+        return None;
+    }
+
+    let address = range.addr();
+    let message = format!(
+        "{range} is a range, so a certificate contains {address} only if its client requests that address. To put it \
+         into every certificate, add {address} without the prefix length."
+    );
+    Some(Warning::new(WarningCode::SuspiciousAddress, message))
 }
 
 fn parse_all<E: ToString>(
