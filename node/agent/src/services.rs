@@ -1,7 +1,8 @@
 //! The services that programs register through Consul's HTTP routes, and their health checks.
 //!
 //! A registration is one service and its optional sidecar. It has one file in the data directory and one lease in the
-//! [`Registry`]. Every change is written to the file before it takes effect, so a restart restores the reported state.
+//! [`Registry`]. A change is written to the file before it takes effect, so a restart restores the reported state. A
+//! change of health, or one that only takes an instance out of service, also takes effect if that write fails.
 
 mod changes;
 mod deleted_namespaces;
@@ -10,12 +11,15 @@ mod fair_limit;
 mod files;
 mod listing;
 mod monitor;
+mod node_address;
 mod parse;
 mod probe;
 mod record;
 pub mod request;
+mod resolver;
 mod saving;
 mod table;
+mod ttl_expiries;
 
 use std::{
     net::IpAddr,
@@ -26,12 +30,12 @@ use std::{
     time::Duration,
 };
 
-use carrack_base::{config::networks::Networks, log, network::Network};
+use carrack_base::{config::networks::Networks, log, network::Network, open_files::OpenFileLimit};
 use carrack_ports::error_chain::format_chain;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
-pub use self::{changes::Registrant, error::ServiceError, files::RegistrationFiles};
+pub use self::{changes::Registrant, error::ServiceError, files::RegistrationFiles, saving::Durability};
 use self::{fair_limit::FairLimit, probe::Prober, table::Table};
 use crate::{
     catalog::{Registry, ReportError},
@@ -53,12 +57,14 @@ pub struct Services {
     registry: Registry,
     state_cache: Arc<StateCache>,
     files: RegistrationFiles,
+    network: Arc<dyn Network>,
     prober: Prober,
     table: Mutex<Table>,
     /// Its one permit is needed to write a file or to change a definition.
     writer: FairLimit,
     checks_changed: Notify,
     file_outdated: Notify,
+    ttl_restarted: Notify,
     /// A feature level never decreases, so this flag stays valid during an outage.
     has_seen_catalog: AtomicBool,
 }
@@ -71,18 +77,24 @@ impl Services {
         state_cache: Arc<StateCache>,
         network: Arc<dyn Network>,
         targets: CheckTargets,
+        open_files: OpenFileLimit,
     ) -> Self {
-        Self {
+        let services = Self {
             table: Mutex::new(restore_table(&files, &registry)),
-            prober: Prober::new(network, state_cache.clone(), targets),
+            prober: Prober::new(network.clone(), state_cache.clone(), targets, open_files),
+            network,
             registry,
             state_cache,
             files,
             writer: FairLimit::exclusive(),
             checks_changed: Notify::new(),
             file_outdated: Notify::new(),
+            ttl_restarted: Notify::new(),
             has_seen_catalog: AtomicBool::new(false),
-        }
+        };
+
+        services.restore_ttl_expiries();
+        services
     }
 
     /// Runs the checks, retries failed writes and applies namespace deletions, until the future is dropped.
@@ -91,7 +103,13 @@ impl Services {
         self.wait_for_catalog(|catalog| matches!(catalog, CatalogRevision::Known { .. })).await;
         self.has_seen_catalog.store(true, Ordering::Relaxed);
 
-        tokio::join!(self.run_checks(), self.repair_files(), self.watch_deleted_namespaces());
+        tokio::join!(
+            self.run_checks(),
+            self.verify_listeners(),
+            self.repair_files(),
+            self.save_ttl_expiries(),
+            self.watch_deleted_namespaces()
+        );
     }
 
     async fn require_catalog(&self) -> Result<(), ServiceError> {

@@ -25,6 +25,10 @@ use crate::{
     file_worker, log, os,
 };
 
+/// The metadata with which an agent's socket responds to a registration. It has the IP address under which the catalog
+/// lists the caller, and is sent from feature level 6.
+pub const REGISTERED_ADDRESS_KEY: &str = "carrack-registered-address";
+
 /// Interval at which an idle listener checks that its socket file still exists.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Socket file mode. Any user who can reach the file may connect, because authorization is based on the peer's

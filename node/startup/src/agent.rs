@@ -278,6 +278,7 @@ impl Agent {
             state_cache.clone(),
             ports.network.clone(),
             CheckTargets { advertise_address: options.advertise_address, networks: options.check_networks.clone() },
+            ports.open_files,
         ));
 
         let api_state = Arc::new(AgentApiState {

@@ -1,6 +1,6 @@
 //! The interface through which the agent's APIs register instances and observe their state.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use carrack_authority::{
     catalog::{Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKey, InvalidInstance},
@@ -64,6 +64,11 @@ pub enum ReportError {
     Unsupported,
     #[error("the agent cannot determine its own IP address; start it with --advertise-address")]
     NoAddress,
+    #[error(
+        "the instance does not accept connections on its registered address {0}, although it does on loopback; listen \
+         on that address, or register another one"
+    )]
+    UnusableAddress(SocketAddr),
     #[error("the agent cannot report the registration to its server: {0}")]
     Failed(String),
     #[error("the servers refused the instance {key}: {reason}")]
@@ -104,6 +109,11 @@ impl Registry {
     /// Like [`Self::instances`], but returns only those for which `condition` holds.
     pub(crate) fn select(&self, condition: impl Fn(&Instance) -> bool) -> Vec<LocalInstance> {
         self.store.borrow().instances().filter(|local| condition(&local.instance)).cloned().collect()
+    }
+
+    /// Replaces the set of instances that do not accept connections on their registered addresses.
+    pub(crate) fn set_unusable_addresses(&self, addresses: BTreeMap<InstanceKey, SocketAddr>) {
+        self.modify(|store| store.set_unusable_addresses(addresses));
     }
 
     /// Returns a future that completes once the contents may have changed since this call.

@@ -1,6 +1,9 @@
 //! The registry's contents, and the rules for changing them. This module does no I/O and reads no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddr},
+};
 
 use carrack_authority::{
     catalog::{Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKey},
@@ -47,6 +50,8 @@ pub(super) struct Store {
     keys_by_lease: BTreeMap<LeaseId, BTreeSet<InstanceKey>>,
     /// The instances that were deregistered during the restart grace.
     removed: BTreeSet<InstanceKey>,
+    /// The instances that do not accept connections on their registered addresses.
+    unusable_addresses: BTreeMap<InstanceKey, SocketAddr>,
     /// Increases with each change that needs a report.
     version: u64,
     leases_created: u64,
@@ -123,10 +128,30 @@ impl Store {
     pub(super) fn snapshot(&self) -> Snapshot {
         Snapshot {
             version: self.version,
-            instances: self.active_claims().map(|claim| (claim.local.instance.clone(), claim.secret)).collect(),
+            instances: self.active_claims().map(|claim| (self.reported_instance(claim), claim.secret)).collect(),
             keeps_unlisted: !self.is_grace_over,
             removed: self.removed.iter().cloned().collect(),
         }
+    }
+
+    /// Replaces an unusable address with the unspecified one, which the servers of every release refuse. They then mark a
+    /// stored instance as critical, and report the refusal in `carrack status`.
+    fn reported_instance(&self, claim: &Claim) -> Instance {
+        let mut instance = claim.local.instance.clone();
+        if self.unusable_addresses.contains_key(&instance.definition.key()) {
+            instance.definition.address = Some(Ipv4Addr::UNSPECIFIED.to_string());
+        }
+        instance
+    }
+
+    pub(super) fn set_unusable_addresses(&mut self, addresses: BTreeMap<InstanceKey, SocketAddr>) {
+        // The listeners of a host that is shutting down close in any order.
+        if self.is_closed {
+            return;
+        }
+
+        self.unusable_addresses = addresses;
+        self.version += 1;
     }
 
     pub(super) fn set_report_error(&mut self, error: Option<ReportError>) {
@@ -158,6 +183,9 @@ impl Store {
                 return LeaseState::Superseded(key.clone());
             };
 
+            if let Some(address) = self.unusable_addresses.get(key) {
+                return LeaseState::Retrying(ReportError::UnusableAddress(*address));
+            }
             match &claim.outcome {
                 Some(Ok(())) => {}
                 Some(Err(refusal)) => return LeaseState::Retrying(refusal.clone()),

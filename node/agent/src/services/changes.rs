@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use uuid::Uuid;
 
 use super::{
-    ServiceError, Services,
+    Durability, ServiceError, Services,
     files::FileId,
     parse::{NOTES_BYTES_MAX, check_size, parse_registration, parse_separate_check, parse_status},
     record::{InstanceRecord, Record, UNASSIGNED_PORT},
@@ -63,13 +63,18 @@ impl Services {
             return Err(ServiceError::invalid("Namespace", "the namespace is deleted; use another one"));
         }
 
+        let defined_checks: Vec<_> = record.checks().cloned().collect();
         let file = complete_record(&self.table.lock(), registrant, &mut record, replaces_checks)?;
-        self.commit(&writer, file, Some(record)).await
+        self.commit(&writer, file, Some(record)).await?;
+
+        // As in Consul, a program can renew its TTL checks by repeating their registration.
+        defined_checks.iter().for_each(|check| self.restart_ttl(file, check));
+        Ok(())
     }
 
     /// Removes an instance, with its checks and its sidecar.
-    pub async fn deregister(&self, registrant: &Registrant, id: &str) -> Result<(), ServiceError> {
-        self.change_record(registrant, Selector::InstanceId(id), |record| record.without(id)).await
+    pub async fn deregister(&self, registrant: &Registrant, id: &str) -> Result<Durability, ServiceError> {
+        self.withdraw_instance(registrant, id, |record| record.without(id)).await
     }
 
     /// Enables maintenance for an instance, or disables it if there is no reason.
@@ -78,9 +83,16 @@ impl Services {
         registrant: &Registrant,
         id: &str,
         reason: Option<&str>,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<Durability, ServiceError> {
         check_size("reason", reason.map_or(0, str::len), NOTES_BYTES_MAX)?;
-        self.change_instance(registrant, Selector::InstanceId(id), |instance| instance.set_maintenance(reason)).await
+        let selector = Selector::InstanceId(id);
+        let change = |instance: &mut InstanceRecord| instance.set_maintenance(reason);
+
+        if reason.is_some() {
+            return self.withdraw_instance(registrant, id, |record| Some(with_change(record, selector, change))).await;
+        }
+        self.change_instance(registrant, selector, change).await?;
+        Ok(Durability::Saved)
     }
 
     /// Adds a check to an instance, or replaces its check with the same ID.
@@ -98,12 +110,14 @@ impl Services {
         let tenant = self.find_tenant(registrant, selector)?;
         self.prober.check_target(&tenant, &check).await?;
 
-        self.change_instance(registrant, selector, |instance| instance.put_check(check)).await
+        let file = self.change_instance(registrant, selector, |instance| instance.put_check(check.clone())).await?;
+        self.restart_ttl(file, &check);
+        Ok(())
     }
 
     pub async fn deregister_check(&self, registrant: &Registrant, id: &str) -> Result<(), ServiceError> {
         let remove = |instance: &mut InstanceRecord| instance.checks.retain(|check| check.id != id);
-        self.change_instance(registrant, Selector::CheckId(id), remove).await
+        self.change_instance(registrant, Selector::CheckId(id), remove).await.map(drop)
     }
 
     /// Sets the status of a TTL check, and restarts its TTL.
@@ -114,7 +128,10 @@ impl Services {
         update: CheckUpdate,
     ) -> Result<(), ServiceError> {
         let handle = self.find_ttl_check(registrant, id)?;
-        self.record_result(&handle, parse_status(&update.status)?, &update.output).await
+        self.record_result(&handle, parse_status(&update.status)?, &update.output).await?;
+
+        self.restart_ttl(handle.file, &handle.check);
+        Ok(())
     }
 
     fn find_ttl_check(&self, registrant: &Registrant, id: &str) -> Result<CheckHandle, ServiceError> {
@@ -127,35 +144,43 @@ impl Services {
         registrant.find(&self.table.lock(), selector).map(|(_, record)| record.tenant().clone())
     }
 
+    /// Returns the file of the changed registration.
     async fn change_instance(
         &self,
         registrant: &Registrant,
         selector: Selector<'_>,
         change: impl FnOnce(&mut InstanceRecord),
-    ) -> Result<(), ServiceError> {
-        self.change_record(registrant, selector, |mut record| {
-            if let Some(instance) = record.instances_mut().find(|instance| selector.matches(instance)) {
-                change(instance);
-            }
-            Some(record)
-        })
-        .await
-    }
-
-    async fn change_record(
-        &self,
-        registrant: &Registrant,
-        selector: Selector<'_>,
-        change: impl FnOnce(Record) -> Option<Record>,
-    ) -> Result<(), ServiceError> {
+    ) -> Result<FileId, ServiceError> {
         let tenant = self.find_tenant(registrant, selector)?;
         let writer = self.acquire_writer(&tenant).await?;
 
         // The registration may have been replaced during the wait.
         let (file, record) =
             registrant.find(&self.table.lock(), selector).map(|(file, record)| (file, record.clone()))?;
-        self.commit(&writer, file, change(record)).await
+        self.commit(&writer, file, Some(with_change(record, selector, change))).await?;
+        Ok(file)
     }
+
+    async fn withdraw_instance(
+        &self,
+        registrant: &Registrant,
+        id: &str,
+        change: impl Fn(Record) -> Option<Record>,
+    ) -> Result<Durability, ServiceError> {
+        let selector = Selector::InstanceId(id);
+        let tenant = self.find_tenant(registrant, selector)?;
+
+        let plan =
+            |table: &Table| registrant.find(table, selector).map(|(file, record)| (file, change(record.clone())));
+        self.withdraw(&tenant, plan).await
+    }
+}
+
+fn with_change(mut record: Record, selector: Selector<'_>, change: impl FnOnce(&mut InstanceRecord)) -> Record {
+    if let Some(instance) = record.instances_mut().find(|instance| selector.matches(instance)) {
+        change(instance);
+    }
+    record
 }
 
 /// Adds the parts of a registration that depend on existing ones, and returns its file.

@@ -1,11 +1,14 @@
 //! A concurrency limit in which each namespace and each service has its own queue, so a tenant's backlog cannot starve
 //! other tenants.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::limits::{KeyedSemaphore, KeyedSemaphorePermit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// A check that has waited this long for a permit reports a backlog.
+pub(super) const BACKLOG_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct FairLimit {
     total: Arc<Semaphore>,

@@ -52,21 +52,30 @@ impl RegistrationFiles {
     }
 
     pub(super) fn read(&self, file: FileId) -> io::Result<Record> {
-        let mut bytes = Zeroizing::new(Vec::new());
-        self.files.open(&file.name())?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        let bytes = self.read_bytes(&file.name(), FILE_BYTES_MAX)?;
         stored::decode(Kind::AgentRegistration, &bytes).map_err(io::Error::other)
     }
 
-    /// Replaces the file, or deletes it if there is no record. A failed or cancelled write may still take effect, but
-    /// never after a later write.
+    pub(super) fn read_bytes(&self, name: &str, bytes_max: u64) -> io::Result<Zeroizing<Vec<u8>>> {
+        let mut bytes = Zeroizing::new(Vec::new());
+        self.files.open(name)?.take(bytes_max).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Replaces the file, or deletes it if there is no record.
     pub(super) async fn write(&self, file: FileId, record: Option<&Record>) -> io::Result<()> {
         let bytes = record.map(|record| stored::encode(Kind::AgentRegistration, Schema::for_level(CATALOG), record));
-        let bytes = bytes.transpose().map_err(io::Error::other)?.map(Zeroizing::new);
+        self.write_bytes(file.name(), bytes.transpose().map_err(io::Error::other)?).await
+    }
 
+    /// Replaces a file, or deletes it if there is no content. A failed or cancelled write may still take effect, but
+    /// never after a later write.
+    pub(super) async fn write_bytes(&self, name: String, content: Option<Vec<u8>>) -> io::Result<()> {
+        let content = content.map(Zeroizing::new);
         let files = self.files.clone();
-        let write = move || match bytes {
-            Some(bytes) => files.replace(&file.name(), &bytes),
-            None => files.remove(&file.name()),
+        let write = move || match content {
+            Some(bytes) => files.replace(&name, &bytes),
+            None => files.remove(&name),
         };
         if self.uses_worker { file_worker::run(&self.root, |_| write()).await } else { write() }
     }

@@ -9,7 +9,12 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{ServiceError, Services, record::CheckMethod, saving::WRITE_RETRY_DELAY, table::CheckHandle};
+use super::{
+    ServiceError, Services,
+    record::{CheckMethod, Probe},
+    saving::WRITE_RETRY_DELAY,
+    table::{CheckHandle, Table},
+};
 use crate::state_cache::CatalogRevision;
 
 impl Services {
@@ -47,12 +52,30 @@ impl Services {
     async fn produce_results(&self, handle: &CheckHandle) {
         match &handle.check.method {
             CheckMethod::Ttl(ttl) => self.enforce_ttl(handle, *ttl).await,
-            CheckMethod::Probe { probe, interval, timeout } => loop {
-                let (status, output) = self.prober.run(&handle.tenant, probe, *timeout).await;
-                self.report(handle, status, &output).await;
-                sleep(*interval).await;
-            },
+            CheckMethod::Probe { probe, interval, timeout } => {
+                self.repeat_probe(handle, probe, *interval, *timeout).await
+            }
             CheckMethod::Alias | CheckMethod::Maintenance => {}
+        }
+    }
+
+    async fn repeat_probe(&self, handle: &CheckHandle, probe: &Probe, interval: Duration, limit: Duration) {
+        let mut resolved = Vec::new();
+        loop {
+            let targets_node = self
+                .table
+                .lock()
+                .record_of(handle)
+                .is_some_and(|record| record.is_check_of_node_address(&handle.check));
+
+            let (status, output) = if targets_node {
+                self.prober.run_on_this_host(&handle.tenant, probe, limit).await
+            } else {
+                self.prober.run(&handle.tenant, probe, limit, &mut resolved).await
+            };
+
+            self.report(handle, status, &output).await;
+            sleep(interval).await;
         }
     }
 
@@ -121,10 +144,12 @@ impl Services {
     }
 
     async fn deregister_critical(&self, handle: &CheckHandle) -> Result<(), ServiceError> {
-        let writer = self.acquire_writer(&handle.tenant).await?;
-        let Some(record) = self.table.lock().record_of(handle).cloned() else { return Ok(()) };
+        let plan = |table: &Table| {
+            let record = table.record_of(handle).ok_or_else(|| ServiceError::UnknownCheck(handle.check.id.clone()))?;
+            Ok((handle.file, record.clone().without(&handle.instance.id)))
+        };
 
-        self.commit(&writer, handle.file, record.without(&handle.instance.id)).await?;
+        self.withdraw(&handle.tenant, plan).await?;
         log::info!(instance = %handle.instance, check = handle.check.id, "deregistered an instance that stayed critical");
         Ok(())
     }

@@ -23,7 +23,7 @@ use self::{
 };
 use super::{
     ServiceError,
-    record::{CheckMethod, CheckRecord, InstanceRecord, Probe, Record, UNASSIGNED_PORT},
+    record::{CheckMethod, CheckRecord, InstanceRecord, Probe, Record, SIDECAR_CHECK_NAME, UNASSIGNED_PORT},
     request::ServiceRequest,
 };
 
@@ -95,7 +95,7 @@ fn add_sidecar_checks(sidecar: &mut InstanceRecord, parent: &Definition, may_che
         let probe = Probe::Tcp { host, port: definition.port };
         let method = CheckMethod::Probe { probe, interval: SIDECAR_CHECK_INTERVAL, timeout: TIMEOUT_DEFAULT };
         let id = format!("service:{}:1", definition.id);
-        checks.push(CheckRecord::new(id, "Connect Sidecar Listening".into(), method));
+        checks.push(CheckRecord::new(id, SIDECAR_CHECK_NAME.into(), method));
     }
 
     if checks.iter().all(|check| check.method != CheckMethod::Alias) {

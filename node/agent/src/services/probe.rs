@@ -5,38 +5,50 @@
 
 use std::{
     io,
+    mem::take,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
 use carrack_authority::{
-    catalog::{CheckStatus, is_usable_address},
+    catalog::{CHECKS_PER_INSTANCE_MAX, CheckStatus, is_usable_address},
     spiffe::Name,
     text::redacted::Redacted,
 };
 use carrack_base::{
     config::HostPort,
     http_probe::{HttpProbe, HttpProbeClient, HttpProbeError},
-    network::Network,
+    log,
+    log_limiter::LogLimiter,
+    network::{Network, race::connect_to_any},
+    open_files::OpenFileLimit,
 };
 use carrack_ports::error_chain::format_chain;
+use futures::TryFutureExt;
 use tokio::time::timeout;
 
 use super::{
     CheckTargets, ServiceError,
-    fair_limit::FairLimit,
+    fair_limit::{BACKLOG_DELAY, FairLimit, Permit},
     record::{CheckMethod, CheckRecord, Probe},
+    resolver::{LOOPBACK_ADDRESSES, Resolver},
 };
-use crate::state_cache::StateCache;
+use crate::{catalog::AGENT_INSTANCES_PER_SERVICE_MAX, state_cache::StateCache};
 
-const CONCURRENT_PROBES_MAX: usize = 64;
-/// Each lookup occupies a thread, which the agent also needs to resolve its servers.
-const CONCURRENT_LOOKUPS_MAX: usize = 64;
+/// With this many permits, a service's quarter covers all of its checks, so no check waits for one that hangs.
+const CONCURRENT_PROBES_MAX: usize = 4 * AGENT_INSTANCES_PER_SERVICE_MAX * CHECKS_PER_INSTANCE_MAX;
+const CONCURRENT_PROBES_MIN: usize = 64;
+/// The process's open file limit is divided by this number to get the share that checks may use.
+const OPEN_FILES_SHARE_DIVISOR: usize = 4;
 /// Timeout for resolving a target during its registration.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of addresses that one run tries.
 const ADDRESSES_MAX: usize = 8;
+
+/// The status and the output of one run.
+type ProbeResult = (CheckStatus, String);
 
 #[derive(Debug, thiserror::Error)]
 enum ProbeError {
@@ -50,6 +62,8 @@ enum ProbeError {
     Lookup(#[source] io::Error),
     #[error("cannot connect")]
     Connect(#[source] io::Error),
+    #[error("timed out")]
+    TimedOut,
     #[error(transparent)]
     Http(#[from] HttpProbeError),
 }
@@ -60,19 +74,32 @@ pub(super) struct Prober {
     targets: CheckTargets,
     http: HttpProbeClient,
     probes: FairLimit,
-    lookups: FairLimit,
+    resolver: Resolver,
+    log_limiter: LogLimiter,
 }
 
 impl Prober {
-    pub(super) fn new(network: Arc<dyn Network>, state_cache: Arc<StateCache>, targets: CheckTargets) -> Self {
+    pub(super) fn new(
+        network: Arc<dyn Network>,
+        state_cache: Arc<StateCache>,
+        targets: CheckTargets,
+        open_files: OpenFileLimit,
+    ) -> Self {
+        let concurrency = open_files.divide_by(OPEN_FILES_SHARE_DIVISOR).cap(CONCURRENT_PROBES_MAX);
+
         Self {
+            resolver: Resolver::new(network.clone()),
             network,
             state_cache,
             targets,
             http: HttpProbeClient::default(),
-            probes: FairLimit::new(CONCURRENT_PROBES_MAX),
-            lookups: FairLimit::new(CONCURRENT_LOOKUPS_MAX),
+            probes: FairLimit::new(concurrency.max(CONCURRENT_PROBES_MIN)),
+            log_limiter: LogLimiter::default(),
         }
+    }
+
+    pub(super) fn node_address(&self) -> Option<IpAddr> {
+        self.targets.advertise_address.or_else(|| self.state_cache.local_address())
     }
 
     /// Returns whether checks may connect to `address`. The host's other interfaces do not count as its own addresses,
@@ -88,7 +115,11 @@ impl Prober {
     /// Refuses a new check whose target has no allowed address.
     pub(super) async fn check_target(&self, tenant: &Name, check: &CheckRecord) -> Result<(), ServiceError> {
         let CheckMethod::Probe { probe, .. } = &check.method else { return Ok(()) };
-        let lookup = async { self.resolve(tenant, &target_of(probe)?).await };
+        let lookup = async {
+            let target = target_of(probe)?;
+            let resolution = self.resolver.start(tenant, &target, Vec::new()).await.map_err(ProbeError::Lookup)?;
+            self.select_allowed(&resolution.addresses().await.map_err(ProbeError::Lookup)?, &target)
+        };
 
         match timeout(LOOKUP_TIMEOUT, lookup).await {
             Ok(Ok(_)) => Ok(()),
@@ -97,71 +128,97 @@ impl Prober {
         }
     }
 
-    /// Runs a check once, and returns its status and output. The wait for a permit does not count towards `limit`.
-    pub(super) async fn run(&self, tenant: &Name, probe: &Probe, limit: Duration) -> (CheckStatus, String) {
-        let _permit = self.probes.acquire(tenant).await;
+    /// Runs a check once. The waits for permits do not count towards `limit`. `resolved` carries the target's addresses
+    /// from one run to the next.
+    pub(super) async fn run(
+        &self,
+        tenant: &Name,
+        probe: &Probe,
+        limit: Duration,
+        resolved: &mut Vec<IpAddr>,
+    ) -> ProbeResult {
+        let run = async {
+            let target = target_of(probe)?;
+            let resolution = self.resolver.start(tenant, &target, take(resolved)).await.map_err(ProbeError::Lookup)?;
 
-        let (status, detail) = match timeout(limit, self.send(tenant, probe)).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(error)) => (CheckStatus::Critical, format_chain(&error)),
-            Err(_) => (CheckStatus::Critical, "timed out".into()),
+            self.run_with_permit(tenant, limit, async {
+                *resolved = resolution.addresses().await.map_err(ProbeError::Lookup)?;
+                self.send(probe, self.select_allowed(resolved, &target)?).await
+            })
+            .await
         };
-        (status, format!("{} check: {detail}", protocol_of(probe)))
+        describe(probe, run.await)
     }
 
-    async fn send(&self, tenant: &Name, probe: &Probe) -> Result<(CheckStatus, String), ProbeError> {
-        let addresses = self.resolve(tenant, &target_of(probe)?).await?;
-
-        match probe {
-            Probe::Tcp { .. } => {
-                let address = self.connect(addresses).await.map_err(ProbeError::Connect)?;
-                Ok((CheckStatus::Passing, format!("connected to {address}")))
-            }
-            Probe::Http { url, headers, skips_verification } => {
-                let code = self.http.send(&HttpProbe::new(url, headers, *skips_verification)?, addresses).await?;
-                Ok((status_for(code), format!("status {code}")))
-            }
-        }
+    /// Like [`Self::run`], for the default check of a sidecar that has the node's address. Loopback counts too, because
+    /// this host may be unable to reach an advertised address.
+    pub(super) async fn run_on_this_host(&self, tenant: &Name, probe: &Probe, limit: Duration) -> ProbeResult {
+        let candidates: Vec<_> = self.node_address().into_iter().chain(LOOPBACK_ADDRESSES).collect();
+        let send = async { self.send(probe, self.select_allowed(&candidates, &target_of(probe)?)?).await };
+        describe(probe, self.run_with_permit(tenant, limit, send).await)
     }
 
     /// Returns the first address that accepts a connection.
-    async fn connect(&self, addresses: Vec<SocketAddr>) -> io::Result<SocketAddr> {
-        let mut last_error = io::ErrorKind::AddrNotAvailable.into();
-        for address in addresses {
-            match self.network.connect(&address.to_string()).await {
-                Ok(_) => return Ok(address),
-                Err(error) => last_error = error,
-            }
-        }
-        Err(last_error)
+    pub(super) async fn connect(&self, addresses: &[SocketAddr]) -> io::Result<SocketAddr> {
+        connect_to_any(addresses, |address| self.network.connect(&address.to_string()).map_ok(move |_| address)).await
     }
 
-    /// Returns the allowed addresses of `target`. There is at least one.
-    async fn resolve(&self, tenant: &Name, target: &HostPort) -> Result<Vec<SocketAddr>, ProbeError> {
-        let resolved = match target.host.parse() {
-            Ok(literal) => vec![SocketAddr::new(literal, target.port)],
-            Err(_) => self.look_up(tenant, target).await.map_err(ProbeError::Lookup)?,
+    async fn run_with_permit(
+        &self,
+        tenant: &Name,
+        limit: Duration,
+        send: impl Future<Output = Result<ProbeResult, ProbeError>>,
+    ) -> Result<ProbeResult, ProbeError> {
+        let _permit = self.acquire_permit(tenant).await;
+        timeout(limit, send).await.map_err(|_| ProbeError::TimedOut)?
+    }
+
+    async fn acquire_permit(&self, tenant: &Name) -> Permit {
+        let mut acquire = pin!(self.probes.acquire(tenant));
+        if let Ok(permit) = timeout(BACKLOG_DELAY, &mut acquire).await {
+            return permit;
+        }
+
+        if let Some(suppressed) = self.log_limiter.admit("backlog") {
+            log::warn!(service = %tenant, suppressed, "health checks are waiting for other checks, so their statuses \
+                may be outdated; raise the agent's open file limit, or lower the Timeout of the checks that hang");
+        }
+        acquire.await
+    }
+
+    async fn send(&self, probe: &Probe, mut addresses: Vec<SocketAddr>) -> Result<ProbeResult, ProbeError> {
+        let Probe::Http { url, headers, skips_verification } = probe else {
+            let address = self.connect(&addresses).await.map_err(ProbeError::Connect)?;
+            return Ok((CheckStatus::Passing, format!("connected to {address}")));
         };
 
-        let allowed = resolved.iter().map(|address| address.ip().to_canonical()).filter(|ip| self.allows(*ip));
-        let addresses: Vec<_> = allowed.take(ADDRESSES_MAX).map(|ip| SocketAddr::new(ip, target.port)).collect();
+        // The HTTP client races the two address families, but tries the addresses of one family in turn.
+        let ipv4_count = addresses.iter().filter(|address| address.is_ipv4()).count();
+        if ipv4_count > 1 || addresses.len() - ipv4_count > 1 {
+            addresses = vec![self.connect(&addresses).await.map_err(ProbeError::Connect)?];
+        }
+
+        let code = self.http.send(&HttpProbe::new(url, headers, *skips_verification)?, addresses).await?;
+        let note = if (300..400).contains(&code) { "; carrack does not follow redirects" } else { "" };
+        Ok((status_for(code), format!("status {code}{note}")))
+    }
+
+    /// Returns the allowed addresses among those of `target`. There is at least one.
+    fn select_allowed(&self, resolved: &[IpAddr], target: &HostPort) -> Result<Vec<SocketAddr>, ProbeError> {
+        let allowed = resolved.iter().map(IpAddr::to_canonical).filter(|ip| self.allows(*ip));
+        let mut addresses: Vec<_> = allowed.take(ADDRESSES_MAX).map(|ip| SocketAddr::new(ip, target.port)).collect();
+        addresses.dedup();
+
         if addresses.is_empty() {
             return Err(ProbeError::Forbidden(target.host.clone()));
         }
         Ok(addresses)
     }
+}
 
-    async fn look_up(&self, tenant: &Name, target: &HostPort) -> io::Result<Vec<SocketAddr>> {
-        let permit = self.lookups.acquire(tenant).await;
-        let lookup = self.network.resolve(&target.to_string());
-
-        // The system's resolver cannot be cancelled, so the permit must outlive a caller that times out.
-        tokio::spawn(async move {
-            let _permit = permit;
-            lookup.await
-        })
-        .await?
-    }
+fn describe(probe: &Probe, result: Result<ProbeResult, ProbeError>) -> ProbeResult {
+    let (status, detail) = result.unwrap_or_else(|error| (CheckStatus::Critical, format_chain(&error)));
+    (status, format!("{} check: {detail}", protocol_of(probe)))
 }
 
 fn target_of(probe: &Probe) -> Result<HostPort, ProbeError> {

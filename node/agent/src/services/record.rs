@@ -14,6 +14,8 @@ use uuid::Uuid;
 
 /// `consul maint` lists the checks whose IDs have this prefix.
 pub(super) const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
+/// The name of a sidecar's default check, as in Consul.
+pub(super) const SIDECAR_CHECK_NAME: &str = "Connect Sidecar Listening";
 /// The port of a sidecar, and of its default check, until the agent assigns one.
 pub(super) const UNASSIGNED_PORT: u16 = 0;
 
@@ -82,6 +84,16 @@ impl Record {
 
     pub(super) fn check(&self, id: &str) -> Option<&CheckRecord> {
         self.checks().find(|check| check.id == id)
+    }
+
+    /// Returns whether `check` is the default check of a sidecar without an address. Its stored target is 127.0.0.1,
+    /// because the node's address can change.
+    pub(super) fn is_check_of_node_address(&self, check: &CheckRecord) -> bool {
+        let Some(InstanceRecord { definition, checks, .. }) = &self.sidecar else { return false };
+        let CheckMethod::Probe { probe: Probe::Tcp { host, port }, .. } = &check.method else { return false };
+
+        let is_default = check.name == SIDECAR_CHECK_NAME && checks.first().is_some_and(|first| first.id == check.id);
+        is_default && definition.address.is_none() && host == "127.0.0.1" && *port == definition.port
     }
 
     pub(super) fn with_status(mut self, check_id: &str, status: CheckStatus) -> Self {

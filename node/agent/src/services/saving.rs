@@ -19,9 +19,17 @@ use super::{
 
 /// How long a request waits for the writes of other requests.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a slow disk can delay a change of health.
+/// How long a slow disk can delay a change of health, or a withdrawal.
 const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// Whether a change that has taken effect would survive a restart of the agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Durability {
+    Saved,
+    /// The agent keeps retrying the write.
+    Unsaved,
+}
 
 impl Services {
     pub(super) async fn acquire_writer(&self, tenant: &Name) -> Result<Permit, ServiceError> {
@@ -47,16 +55,51 @@ impl Services {
             }
         }
 
+        let unsaved_changes = self.table.lock().unsaved_changes;
         self.write(writer, file, record.as_ref()).await?;
 
+        // The record could undo a withdrawal that has overtaken this slow write.
         let mut table = self.table.lock();
-        match &record {
-            Some(record) => table.put(file, record.clone())?,
-            None => table.remove(file),
+        if table.unsaved_changes != unsaved_changes {
+            return Err(ServiceError::Busy);
         }
+
+        table.apply(file, record.clone())?;
         confirm_write(&mut table, file, record.as_ref());
         self.checks_changed.notify_one();
         Ok(())
+    }
+
+    /// Commits a change that only takes instances out of service. It takes effect even if the write fails, because a host
+    /// with a failed disk must be drained. `plan` returns the registration's file and its new record.
+    pub(super) async fn withdraw(
+        &self,
+        tenant: &Name,
+        plan: impl Fn(&Table) -> Result<(FileId, Option<Record>), ServiceError>,
+    ) -> Result<Durability, ServiceError> {
+        let commit = async {
+            let writer = self.writer.acquire(tenant).await;
+            let (file, record) = plan(&self.table.lock())?;
+            self.commit(&writer, file, record).await
+        };
+
+        match timeout(STATUS_WRITE_TIMEOUT, commit).await {
+            // The repair task retries the write, and logs its error.
+            Ok(Err(ServiceError::Storage(_) | ServiceError::Busy)) | Err(_) => {}
+            Ok(result) => return result.map(|()| Durability::Saved),
+        }
+
+        let mut table = self.table.lock();
+        let (file, record) = plan(&table)?;
+        table.apply(file, record)?;
+        table.outdated.insert(file);
+        table.unsaved_changes += 1;
+
+        self.checks_changed.notify_one();
+        self.file_outdated.notify_one();
+        log::warn!(service = %tenant, "an instance is out of service, but that change is not saved, so a restart of the \
+            agent would undo it; retrying the write");
+        Ok(Durability::Unsaved)
     }
 
     /// Applies the result of a check. Only a new status is written, and it takes effect even if the write fails.

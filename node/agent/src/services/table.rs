@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     catalog::{CheckStatus, Definition, Instance, InstanceKey, InvalidInstance},
     spiffe::Name,
+    time::Timestamp,
 };
 use tokio::sync::watch;
 
@@ -26,6 +27,8 @@ pub(super) struct Table {
     unrestored: Option<BTreeSet<FileId>>,
     /// The files that may differ from their entries.
     pub(super) outdated: BTreeSet<FileId>,
+    /// The number of changes that were applied without the writer's permit.
+    pub(super) unsaved_changes: u64,
 }
 
 struct Entry {
@@ -35,12 +38,13 @@ struct Entry {
     checks: BTreeMap<String, CheckState>,
 }
 
-/// The part of a check that is not stored. Dropping it stops the check's task.
+/// The part of a check that is not in its record. Dropping it stops the check's task.
 struct CheckState {
     output: String,
     /// Sends every result, including one that repeats the status.
     results: watch::Sender<CheckStatus>,
     has_task: bool,
+    ttl_expiry: Option<Timestamp>,
 }
 
 /// Refers to a check until that check is removed or redefined.
@@ -74,7 +78,7 @@ impl Selector<'_> {
 
 impl Table {
     pub(super) const fn new(registry: Registry, unrestored: Option<BTreeSet<FileId>>) -> Self {
-        Self { registry, entries: BTreeMap::new(), unrestored, outdated: BTreeSet::new() }
+        Self { registry, entries: BTreeMap::new(), unrestored, outdated: BTreeSet::new(), unsaved_changes: 0 }
     }
 
     pub(super) fn restore(&mut self, file: FileId, record: Record) -> Result<(), ServiceError> {
@@ -98,6 +102,22 @@ impl Table {
 
     pub(super) fn output(&self, file: FileId, check_id: &str) -> Option<&String> {
         Some(&self.entries.get(&file)?.checks.get(check_id)?.output)
+    }
+
+    pub(super) fn checks(&self) -> impl Iterator<Item = (FileId, &CheckRecord)> {
+        self.entries.iter().flat_map(|(file, entry)| entry.record.checks().map(|check| (*file, check)))
+    }
+
+    pub(super) fn ttl_expiry(&self, handle: &CheckHandle) -> Option<Timestamp> {
+        self.entries.get(&handle.file)?.checks.get(&handle.check.id)?.ttl_expiry
+    }
+
+    /// Records when a TTL check expires, and restarts the timer of its task.
+    pub(super) fn restart_ttl(&mut self, file: FileId, check_id: &str, expiry: Timestamp) {
+        let Some(state) = self.entries.get_mut(&file).and_then(|entry| entry.checks.get_mut(check_id)) else { return };
+
+        state.ttl_expiry = Some(expiry);
+        state.results.send_modify(|_| {});
     }
 
     pub(super) fn find(&self, namespace: &str, selector: Selector<'_>) -> Option<(FileId, &Record, &InstanceRecord)> {
@@ -172,7 +192,7 @@ impl Table {
     }
 
     /// Adds or replaces a registration. Its existing checks keep their statuses.
-    pub(super) fn put(&mut self, file: FileId, mut record: Record) -> Result<(), RegisterError> {
+    fn put(&mut self, file: FileId, mut record: Record) -> Result<(), RegisterError> {
         if let Some(entry) = self.entries.get_mut(&file) {
             record.inherit_statuses(&entry.record);
             return entry.redefine(record);
@@ -184,8 +204,13 @@ impl Table {
         Ok(())
     }
 
-    pub(super) fn remove(&mut self, file: FileId) {
-        self.entries.remove(&file);
+    /// Like [`Self::put`], but removes the registration if there is no record.
+    pub(super) fn apply(&mut self, file: FileId, record: Option<Record>) -> Result<(), RegisterError> {
+        match record {
+            Some(record) => self.put(file, record)?,
+            None => drop(self.entries.remove(&file)),
+        }
+        Ok(())
     }
 
     /// Removes the matching registrations, and marks their files as outdated. Returns the keys of their services.
@@ -266,6 +291,7 @@ impl Entry {
                 output: String::new(),
                 results: watch::Sender::new(check.status),
                 has_task: false,
+                ttl_expiry: None,
             });
         }
 

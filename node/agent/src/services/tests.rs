@@ -1,7 +1,10 @@
 //! Tests registrations and checks on a simulated host, with paused time.
 
+mod addresses;
+mod failed_disk;
 mod golden;
 mod host;
+mod hung_checks;
 
 use carrack_authority::{
     access::acl::{AccessorId, Authorizer},
@@ -9,7 +12,7 @@ use carrack_authority::{
     id::Revision,
     spiffe::Name,
 };
-use carrack_base::{json_body, system::SystemClock};
+use carrack_base::json_body;
 use carrack_proto::convert::agent::TokenPermissions;
 use serde_json::{Value, json};
 use tokio::{task::JoinHandle, time::sleep};
@@ -23,14 +26,25 @@ const CONNECTED: CatalogRevision = CatalogRevision::Known { node: Revision(0), a
 
 /// Restores a connected agent. Its checks do not run yet.
 fn restore(host: &Arc<Host>) -> Arc<Services> {
-    let state_cache = Arc::new(StateCache::new(Arc::new(SystemClock), Default::default()));
+    restore_with_address(host, Some([192, 0, 2, 2].into()))
+}
+
+fn restore_with_address(host: &Arc<Host>, advertise_address: Option<IpAddr>) -> Arc<Services> {
+    let state_cache = Arc::new(StateCache::new(host.clone(), Default::default()));
     state_cache.record_catalog_revision(CONNECTED);
     state_cache.record_local_address([192, 0, 2, 1].into());
 
     let files = RegistrationFiles { root: "data".into(), files: host.clone(), uses_worker: false };
     let networks = "198.51.100.0/24, fe80::/10".parse().unwrap();
-    let targets = CheckTargets { advertise_address: Some([192, 0, 2, 2].into()), networks };
-    Arc::new(Services::restore(files, Registry::default(), state_cache, host.clone(), targets))
+    let targets = CheckTargets { advertise_address, networks };
+    Arc::new(Services::restore(
+        files,
+        Registry::default(),
+        state_cache,
+        host.clone(),
+        targets,
+        OpenFileLimit::UNLIMITED,
+    ))
 }
 
 fn start(host: &Arc<Host>) -> (Arc<Services>, JoinHandle<()>) {
@@ -133,7 +147,7 @@ async fn each_run_connects_only_to_the_allowed_addresses_of_a_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_restores_the_status_with_a_fresh_ttl_and_repeats_write_nothing() {
+async fn a_restart_restores_the_status_with_a_fresh_ttl_and_repeats_rewrite_no_registration() {
     let host = Arc::default();
     let (services, task) = start(&host);
     for output in ["first", "second", "third"] {
@@ -141,12 +155,48 @@ async fn a_restart_restores_the_status_with_a_fresh_ttl_and_repeats_write_nothin
         pass(&services, output).await;
         assert_eq!(statuses_after(&services, 9).await, [Passing]);
     }
-    assert_eq!(host.state().writes, 2);
+    assert_eq!(host.state().writes.iter().filter(|name| *name == "registration-1").count(), 2);
 
     task.abort();
     let (services, _task) = start(&host);
     assert_eq!(statuses(&services), [Passing]);
     assert_eq!(statuses_after(&services, 9).await, [Passing]);
+    assert_eq!(statuses_after(&services, 2).await, [Critical]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ttl_that_expires_while_the_agent_is_down_is_restored_as_critical() {
+    let host = Arc::<Host>::default();
+    let (services, task) = start(&host);
+    register(&services, web(json!({ "TTL": "60s" }))).await.unwrap();
+    for _ in 0..100 {
+        pass(&services, "").await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert!(host.state().writes.len() <= 13, "updates must share their writes");
+
+    // Restarts do not extend the stored expiry.
+    task.abort();
+    for _ in 0..5 {
+        let (services, task) = start(&host);
+        assert_eq!(statuses_after(&services, 11).await, [Passing]);
+        task.abort();
+    }
+    sleep(Duration::from_secs(5) + ttl_expiries::SAVE_INTERVAL).await;
+    assert_eq!(statuses(&restore(&host)), [Critical]);
+
+    // The data directory of an earlier release has no expiries.
+    host.state().files.retain(|name, _| name == "registration-1");
+    assert_eq!(statuses(&restore(&host)), [Passing]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_registration_restarts_the_ttl() {
+    let (services, _task) = start(&Arc::default());
+    for _ in 0..3 {
+        register(&services, web(json!({ "TTL": "10s", "Status": "passing" }))).await.unwrap();
+        assert_eq!(statuses_after(&services, 9).await, [Passing]);
+    }
     assert_eq!(statuses_after(&services, 2).await, [Critical]);
 }
 
@@ -177,7 +227,7 @@ async fn a_service_that_stays_critical_is_deregistered_with_its_sidecar() {
     assert_eq!(statuses(&services), [Passing; 2]);
     assert_eq!(statuses_after(&services, 69).await, [Critical; 2]);
     assert_eq!(statuses_after(&services, 2).await, []);
-    assert!(host.state().files.is_empty());
+    assert!(!host.state().files.contains_key("registration-1"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,7 +254,7 @@ async fn registering_needs_the_feature_level() {
 
     let error = register(&services, web(Value::Null)).await.unwrap_err();
     assert!(error.contains("feature level 5"), "{error}");
-    assert_eq!(host.state().writes, 0);
+    assert!(host.state().writes.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,15 +3,25 @@
 //! The agent checks permissions only when the stream opens. An instance outlives its token, and an outage of the
 //! servers never closes the stream.
 
-use std::{net::IpAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use async_stream::{stream, try_stream};
 use carrack_agent::catalog::{Lease, LeaseState, LocalInstance, RegisterError, ReportError};
 use carrack_authority::{
-    catalog::{Check, CheckKind, Definition, GATEWAY_SERVICE, Instance, InstanceKind, ProxyTarget, SIDECAR_SUFFIX},
+    catalog::{
+        Check, CheckKind, CheckStatus, Definition, GATEWAY_SERVICE, Instance, InstanceKind, ProxyTarget, SIDECAR_SUFFIX,
+    },
     spiffe::Name,
 };
-use carrack_base::{local_sockets::Caller, log};
+use carrack_base::{
+    local_sockets::{Caller, REGISTERED_ADDRESS_KEY},
+    log,
+};
 use carrack_proto::catalog::{Registration, RegistrationState};
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::{
@@ -64,8 +74,16 @@ pub(super) async fn register(
     lease.set(instances, secret, may_replace).map_err(map_register_error)?;
 
     let withdrawal = registrants.add(identities.callers.login_key(&caller), &latest);
+    let announced_address = parse_address(&latest)?.or_else(|| identities.api_state.services.node_address());
     let secrets = replacement_secrets(identities, caller, secret);
-    Ok(Response::new(OpenRegistration { lease, latest, secret }.serve(messages, secrets, withdrawal)))
+    let registration = OpenRegistration { lease, latest, secret, announced_address, unusable_address: None };
+
+    let mut response = Response::new(registration.serve(messages, secrets, withdrawal));
+    if let Some(address) = announced_address {
+        let value = address.to_string().parse().expect("an IP address is valid metadata");
+        response.metadata_mut().insert(REGISTERED_ADDRESS_KEY, value);
+    }
+    Ok(response)
 }
 
 /// An authorized registration. Dropping it deregisters its instances.
@@ -73,6 +91,10 @@ struct OpenRegistration {
     lease: Lease,
     latest: Registration,
     secret: Uuid,
+    /// The registered address that the caller received when the stream opened.
+    announced_address: Option<IpAddr>,
+    /// Set while the caller does not accept connections on its registered address.
+    unusable_address: Option<SocketAddr>,
 }
 
 impl OpenRegistration {
@@ -92,6 +114,7 @@ impl OpenRegistration {
             let withdrawal = loop {
                 let state = self.lease.state();
                 if sent.as_ref() != Some(&state) {
+                    self.apply_address_state(&state)?;
                     yield state_to_wire(sent.insert(state.clone()))?;
                 }
 
@@ -134,9 +157,34 @@ impl OpenRegistration {
         self.update_lease()
     }
 
+    /// Makes both instances critical while their address is unusable. The servers refuse only the sidecar.
+    fn apply_address_state(&mut self, state: &LeaseState) -> Result<(), Status> {
+        let unusable_address = match state {
+            LeaseState::Retrying(ReportError::UnusableAddress(address)) => Some(*address),
+            _ => None,
+        };
+        if unusable_address == self.unusable_address {
+            return Ok(());
+        }
+
+        // The caller registers again, and can then listen on the new address.
+        if unusable_address.is_some_and(|address| Some(address.ip()) != self.announced_address) {
+            return Err(Status::unavailable("the node's address has changed; register again"));
+        }
+
+        self.unusable_address = unusable_address;
+        self.update_lease()
+    }
+
     fn update_lease(&self) -> Result<(), Status> {
+        let mut registration = self.latest.clone();
+        if let Some(address) = self.unusable_address {
+            registration.set_status(CheckStatus::Critical.into());
+            registration.output = ReportError::UnusableAddress(address).to_string();
+        }
+
         // The IDs are unchanged, so the update replaces no other instance.
-        self.lease.set(build_instances(&self.latest)?, self.secret, |_| false).map_err(map_register_error)
+        self.lease.set(build_instances(&registration)?, self.secret, |_| false).map_err(map_register_error)
     }
 }
 
@@ -195,8 +243,7 @@ fn build_instances(registration: &Registration) -> Result<Vec<LocalInstance>, St
 fn listener_definition(registration: &Registration) -> Result<Definition, Status> {
     let service = parse_service("service", &registration.service)?;
     let port = parse_port("port", registration.port)?;
-    let address = registration.address.as_deref().map(str::parse::<IpAddr>).transpose();
-    let address = address.map_err(|_| Status::invalid_argument("`address` must be an IP address"))?;
+    let address = parse_address(registration)?;
 
     // A service name has no colon, so two services never derive the same ID.
     let id = match address {
@@ -226,6 +273,11 @@ fn with_check(definition: Definition, kind: CheckKind, registration: &Registrati
     let output = &registration.output[..registration.output.floor_char_boundary(OUTPUT_BYTES_MAX)];
     let outputs = [(check.id.clone(), output.to_owned())].into();
     LocalInstance { instance: Instance { definition, checks: vec![check] }, outputs }
+}
+
+fn parse_address(registration: &Registration) -> Result<Option<IpAddr>, Status> {
+    let address = registration.address.as_deref().map(str::parse).transpose();
+    address.map_err(|_| Status::invalid_argument("`address` must be an IP address"))
 }
 
 fn parse_service(what: &str, text: &str) -> Result<Name, Status> {
@@ -266,7 +318,6 @@ fn map_register_error(error: RegisterError) -> Status {
 #[cfg(test)]
 mod tests {
     use carrack_agent::catalog::Registry;
-    use carrack_authority::catalog::CheckStatus;
     use carrack_proto::catalog as wire;
     use futures::{FutureExt, channel::mpsc, stream::pending};
     use tonic::Code;
@@ -278,7 +329,13 @@ mod tests {
     }
 
     async fn open(registry: &Registry) -> (mpsc::Sender<Registration>, RpcStream<RegistrationState>) {
-        let registration = OpenRegistration { lease: registry.lease(), latest: web(), secret: Uuid::nil() };
+        let registration = OpenRegistration {
+            lease: registry.lease(),
+            latest: web(),
+            secret: Uuid::nil(),
+            announced_address: None,
+            unusable_address: None,
+        };
         registration.update_lease().unwrap();
 
         let (sender, messages) = mpsc::channel(1);

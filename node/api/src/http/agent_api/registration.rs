@@ -4,7 +4,7 @@ use axum::response::Response;
 use carrack_agent::{
     catalog::RegisterError,
     services::{
-        Registrant, ServiceError,
+        Durability, Registrant, ServiceError,
         request::{CheckOwner, CheckRequest, CheckUpdate, ServiceRequest},
     },
 };
@@ -13,6 +13,9 @@ use carrack_base::json_body::{self, BodyError, Object};
 
 use super::AgentRequestContext;
 use crate::http::{error::HttpError, request::parameters::PresentedSecret, response::ResponseBuilder};
+
+const UNSAVED_NOTE: &str = "the change is in effect, but the agent cannot save it yet, so a restart would undo it; the \
+                            agent's log has the cause";
 
 /// `PUT /v1/agent/service/register`
 pub(super) async fn register(request: AgentRequestContext) -> Result<Response, HttpError> {
@@ -29,7 +32,7 @@ pub(super) async fn register(request: AgentRequestContext) -> Result<Response, H
 /// `PUT /v1/agent/service/deregister/<id>`
 pub(super) async fn deregister(request: AgentRequestContext) -> Result<Response, HttpError> {
     let registrant = authenticate(&request).await?;
-    respond(request.api_state.services.deregister(&registrant, request.path_id()).await)
+    respond_with_durability(request.api_state.services.deregister(&registrant, request.path_id()).await)
 }
 
 /// `PUT /v1/agent/service/maintenance/<id>`
@@ -40,7 +43,7 @@ pub(super) async fn set_maintenance(request: AgentRequestContext) -> Result<Resp
     }
 
     let reason = request.parameters.flag("enable")?.then(|| request.parameters.text("reason").unwrap_or_default());
-    respond(request.api_state.services.set_maintenance(&registrant, request.path_id(), reason).await)
+    respond_with_durability(request.api_state.services.set_maintenance(&registrant, request.path_id(), reason).await)
 }
 
 /// `PUT /v1/agent/check/register`
@@ -116,6 +119,15 @@ fn map_body_error(error: BodyError) -> HttpError {
 
 fn respond(result: Result<(), ServiceError>) -> Result<Response, HttpError> {
     result.map(|()| ResponseBuilder::<()>::empty().into_response()).map_err(map_service_error)
+}
+
+/// Responds with 200 to an unsaved change too, so that a script that drains a host continues.
+fn respond_with_durability(result: Result<Durability, ServiceError>) -> Result<Response, HttpError> {
+    let note = match result.map_err(map_service_error)? {
+        Durability::Saved => None,
+        Durability::Unsaved => Some(UNSAVED_NOTE.into()),
+    };
+    Ok(ResponseBuilder::<()>::empty().with_note(note).into_response())
 }
 
 pub(super) fn map_service_error(error: ServiceError) -> HttpError {
