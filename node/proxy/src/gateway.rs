@@ -195,7 +195,11 @@ impl Gateway {
     }
 
     /// Accepts connections until the future is dropped. Open connections continue after that.
-    pub async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
+    pub async fn run(self: Arc<Self>, mut listener: Box<dyn RelayListener>) {
+        if let Some(catalog) = &self.catalog {
+            listener = catalog.extend_listener(listener, self.network.clone());
+        }
+
         serve_connections(listener, self.permits.clone(), &self.connections, |stream, from| {
             self.clone().serve(stream, from)
         })

@@ -45,7 +45,7 @@ use self::{
     health::{Health, Phase},
     inbound::Inbound,
     metrics::ProxyMetrics,
-    registration::SidecarRegistration,
+    registration::{RegisteredListener, SidecarRegistration},
     upstream::{Outbound, QueryRouter, RouteBuilder, RouteSource},
 };
 pub use self::{
@@ -216,7 +216,12 @@ impl Proxy {
 
     async fn start_inbound(&mut self, service: &Name) -> Result<(), ProxyError> {
         let Some((address, to)) = self.options.inbound.clone() else { return Ok(()) };
-        let listener = listen(&*self.network, address).await?;
+        let mut listener = listen(&*self.network, address).await?;
+        if let Some(registrar) = &self.registrar {
+            listener =
+                RegisteredListener::wrap(listener, address, self.network.clone(), registrar.registered_address());
+        }
+
         let inbound = Inbound::new(
             self.agent.clone(),
             service.clone(),

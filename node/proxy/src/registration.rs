@@ -1,6 +1,7 @@
 //! `--register`: registers the proxy and its application in the catalog, and reports the application's health.
 
 mod check;
+mod listener;
 mod options;
 
 use std::{sync::Arc, time::Duration};
@@ -14,8 +15,8 @@ use tokio::{
 };
 
 use self::check::{ApplicationCheck, CheckResult};
-pub(crate) use self::options::registered_address;
 pub use self::options::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration};
+pub(crate) use self::{listener::RegisteredListener, options::registered_address};
 use crate::{discovery::Registrar, health::Health};
 
 /// Interval between the end of one check and the start of the next.

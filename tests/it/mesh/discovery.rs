@@ -7,6 +7,7 @@ mod deregistration;
 mod gateways;
 mod identities;
 mod instances;
+mod node_addresses;
 mod outages;
 mod permissions;
 mod queries;

@@ -1,8 +1,8 @@
 //! Keeps a proxy or a gateway registered. The registration lasts as long as its stream to the agent is open.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
-use carrack_base::log;
+use carrack_base::{local_sockets::REGISTERED_ADDRESS_KEY, log};
 use carrack_proto::catalog::{Registration, RegistrationState, discovery_client::DiscoveryClient};
 use futures::{Stream, StreamExt, stream};
 use tokio::{
@@ -43,11 +43,18 @@ struct Progress {
 pub(crate) struct Registrar {
     socket: AgentSocket,
     progress: watch::Sender<Progress>,
+    /// `None` until an agent has sent the address, which agents below feature level 6 never do.
+    registered_address: watch::Sender<Option<IpAddr>>,
 }
 
 impl Registrar {
     pub(crate) fn new(socket: AgentSocket) -> Self {
-        Self { socket, progress: watch::Sender::default() }
+        Self { socket, progress: watch::Sender::default(), registered_address: watch::Sender::default() }
+    }
+
+    /// Subscribes to the IP address under which the catalog lists the listener.
+    pub(crate) fn registered_address(&self) -> watch::Receiver<Option<IpAddr>> {
+        self.registered_address.subscribe()
     }
 
     /// Reports the latest of `registrations`, also to a restarted agent. Dropping the future deregisters the instance.
@@ -91,8 +98,13 @@ impl Registrar {
         let requests = current_and_later(registrations).take_until(dropped);
 
         let mut client = DiscoveryClient::new(self.socket.connect().await?);
-        let mut states = client.register(requests).await?.into_inner();
+        let (metadata, mut states, _) = client.register(requests).await?.into_parts();
         self.progress.send_modify(|progress| progress.was_accepted = true);
+
+        if let Some(address) = metadata.get(REGISTERED_ADDRESS_KEY).and_then(|value| value.to_str().ok()?.parse().ok())
+        {
+            self.registered_address.send_if_modified(|current| current.replace(address) != Some(address));
+        }
 
         loop {
             match states.message().await?.ok_or(DiscoveryError::Closed)? {

@@ -2,7 +2,12 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use carrack_base::{local_sockets::LocalSockets, log, log_limiter::LogLimiter, network::relay::RelayNetwork};
+use carrack_base::{
+    local_sockets::LocalSockets,
+    log,
+    log_limiter::LogLimiter,
+    network::relay::{RelayListener, RelayNetwork},
+};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::sleep};
 
@@ -10,6 +15,7 @@ use super::{GatewayRegistration, catalog_routes::CatalogRoutes};
 use crate::{
     agent::AgentSocket,
     discovery::{Registrar, Unregistered},
+    registration::RegisteredListener,
 };
 
 /// Interval between checks for expired lookups and subscriptions.
@@ -48,6 +54,16 @@ impl CatalogClient {
     /// Maintains the registration and the subscriptions until the future is dropped.
     pub(super) async fn run(&self) {
         tokio::join!(self.register(), self.sweep_periodically());
+    }
+
+    /// Returns a listener that also covers the gateway's registered address.
+    pub(super) fn extend_listener(
+        &self,
+        listener: Box<dyn RelayListener>,
+        network: Arc<dyn RelayNetwork>,
+    ) -> Box<dyn RelayListener> {
+        let Some(registration) = self.registration else { return listener };
+        RegisteredListener::wrap(listener, registration.listen, network, self.registrar.registered_address())
     }
 
     /// Deregisters the gateway, and waits for the change to reach its clients. Returns the duration of that wait.

@@ -12,7 +12,7 @@ use crate::{InvalidRegistration, registration::registered_address};
 pub struct GatewayRegistration {
     /// `None` means the agent's advertised address.
     address: Option<IpAddr>,
-    port: u16,
+    pub(super) listen: SocketAddr,
 }
 
 impl GatewayRegistration {
@@ -21,7 +21,7 @@ impl GatewayRegistration {
         if listen.port() == 0 {
             return Err(InvalidRegistration::NoGatewayPort);
         }
-        Ok(Self { address: registered_address(listen, address)?, port: listen.port() })
+        Ok(Self { address: registered_address(listen, address)?, listen })
     }
 
     /// A gateway has no application to check, so it passes for as long as its stream to the agent is open.
@@ -30,7 +30,7 @@ impl GatewayRegistration {
             service: GATEWAY_SERVICE.into(),
             is_gateway: true,
             address: self.address.map(|address| address.to_string()),
-            port: self.port.into(),
+            port: self.listen.port().into(),
             output: "the gateway is listening".into(),
             ..Registration::default()
         };
