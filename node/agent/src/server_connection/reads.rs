@@ -50,7 +50,7 @@ struct Pool {
     failed_at: Option<Instant>,
 }
 
-/// The right to send one request on a channel. Keep it until the response has arrived.
+/// The permission to send one request on a channel. Keep it until the response has arrived.
 pub struct ChannelLease {
     channel: Arc<Channel>,
     _main_blocking: Option<OwnedSemaphorePermit>,

@@ -31,8 +31,9 @@ pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } el
 
 /// The default of `blocking_queries_max`.
 pub const BLOCKING_QUERIES_DEFAULT: usize = 2048;
-/// The highest value needs 34 of the 100 connections that a server allows for one address.
-const BLOCKING_QUERIES_RANGE: std::ops::RangeInclusive<usize> = 64..=8192;
+const BLOCKING_QUERIES_MIN: usize = 64;
+/// This many queries need 34 of the 100 connections that a server allows for one address.
+const BLOCKING_QUERIES_MAX: usize = 8192;
 
 /// An agent's validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,8 +119,7 @@ impl AgentConfig {
         let http_connections = validate::http_connections(reader);
         let http_names = validate::http_names(reader);
         let staleness_max = validate::agent_staleness_max(reader);
-        let blocking_queries_max =
-            reader.read("blocking_queries_max", "use a whole number from 64 to 8192", parse_blocking_queries_max);
+        let blocking_queries_max = blocking_queries_max(reader);
         let socket = socket(reader);
         let files = files::read(reader);
 
@@ -206,11 +206,13 @@ fn parse_advertise_address(text: &str) -> Result<IpAddr, &'static str> {
     Ok(address)
 }
 
-fn parse_blocking_queries_max(text: &str) -> Result<usize, &'static str> {
-    match text.parse() {
-        Ok(number) if BLOCKING_QUERIES_RANGE.contains(&number) => Ok(number),
+fn blocking_queries_max(reader: &mut Reader) -> Option<usize> {
+    let remedy = format!("use a whole number from {BLOCKING_QUERIES_MIN} to {BLOCKING_QUERIES_MAX}");
+
+    reader.read("blocking_queries_max", &remedy, |text| match text.parse() {
+        Ok(number @ BLOCKING_QUERIES_MIN..=BLOCKING_QUERIES_MAX) => Ok(number),
         _ => Err("the value is not a valid limit for blocking queries"),
-    }
+    })
 }
 
 fn parse_leaf_key_type(text: &str) -> Result<KeyKind, String> {

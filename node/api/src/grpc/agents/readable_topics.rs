@@ -57,7 +57,7 @@ impl ProtectedTopic {
 pub(super) struct ReadableTopics {
     topics: BTreeMap<u32, (ProtectedTopic, AuthorizingToken)>,
     by_token: BTreeMap<AuthorizingToken, BTreeSet<u32>>,
-    /// The number of the latest subscription to the gateways, which may have ended.
+    /// The number of the latest subscription to the gateways, which the agent may have cancelled.
     gateways: Option<u32>,
 }
 

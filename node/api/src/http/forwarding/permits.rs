@@ -72,7 +72,7 @@ impl ForwardingLimits {
         Some(ForwardingPermits::Blocking { _token: self.blocking.try_acquire(token)?, _anonymous: anonymous })
     }
 
-    /// These requests queue, because a consumer that starts reads all of its services at once.
+    /// These requests queue, because a consumer that starts reads all of its services concurrently.
     async fn wait_for_turn(&self, token: TokenKey) -> Option<ForwardingPermits<'_>> {
         let turn = async {
             let of_token = self.non_blocking_by_token.acquire(token).await;
