@@ -9,6 +9,7 @@ mod health;
 mod leaf;
 mod registration;
 mod roots;
+mod self_without_quorum;
 mod services;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};

@@ -101,4 +101,11 @@ fn the_first_catalog_read_of_a_server_or_an_agent_needs_no_quorum() {
     agent.start(None);
     wait::until("the agent to listen", || agent.client().send("GET", "/livez", None));
     assert_lists_instance(&agent.client().with_token(&token));
+
+    // Prometheus starts with this route.
+    let about = http::get(&agent.client().with_token(&token), "/v1/agent/self");
+    assert_eq!((about.status, &about.json()["Config"]["Datacenter"]), (200, &json!("dc1")));
+
+    let stranger = agent.client().with_token("3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6");
+    assert_ne!(http::get(&stranger, "/v1/agent/self").status, 200);
 }

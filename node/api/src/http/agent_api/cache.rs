@@ -6,7 +6,7 @@ use axum::response::Response;
 use carrack_client::node::{AgentCacheStatus, CachedLeaf};
 use carrack_server::service::catalog::entries::node_id;
 
-use super::AgentRequestContext;
+use super::{AgentRequestContext, self_without_quorum};
 use crate::http::{
     error::HttpError,
     operator::agent_self::{MemberStatus, SelfId, VERSION, describe, describe_briefly, gossip_member},
@@ -17,7 +17,11 @@ use crate::http::{
 /// `GET /v1/agent/self`. Clients read it to learn the datacenter. A token with `agent:read` also gets details about
 /// this agent.
 pub(super) async fn about(request: AgentRequestContext) -> Result<Response, HttpError> {
-    let permissions = request.permissions().await?;
+    let permissions = match request.permissions().await {
+        Err(error @ HttpError::Unavailable(_)) => return self_without_quorum::respond(&request).await?.ok_or(error),
+        result => result?,
+    };
+
     let identity = &request.api_state.identity;
     if RequiredPermission::AgentRead(&identity.node).check(permissions.accessor, &permissions.authorizer).is_err() {
         let about = describe_briefly(&identity.datacenter, &identity.node, &permissions.authorizer);

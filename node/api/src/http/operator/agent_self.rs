@@ -95,7 +95,11 @@ pub(crate) fn describe<'a>(
 ///
 /// A token that may register a service also gets the node's name, without which `consul maint` panics.
 pub(crate) fn describe_briefly(datacenter: &Name, node: &Name, authorizer: &Authorizer) -> AgentSelf {
-    let node_name = may_register_a_service(authorizer).then(|| node.to_string());
+    names_only(datacenter, may_register_a_service(authorizer).then_some(node))
+}
+
+pub(crate) fn names_only(datacenter: &Name, node: Option<&Name>) -> AgentSelf {
+    let node_name = node.map(Name::to_string);
     let config = AgentSelfConfig { datacenter: datacenter.to_string(), node_name, ..AgentSelfConfig::default() };
     AgentSelf { config, member: None, stats: None }
 }
