@@ -12,7 +12,9 @@ pub(super) fn warnings(Advertise { raft, grpc, wan }: &Advertise) -> Vec<String>
     let hosts = [raft, grpc].into_iter().chain(wan).map(|address| address.host.to_ascii_lowercase());
     let names: BTreeSet<_> = hosts.filter(|host| Address::from_host(host).ip().is_none()).collect();
 
-    let errors = names.iter().filter_map(|name| name.parse::<DnsName>().err());
+    // A name that is not a valid host name at all already has a warning.
+    let valid_hosts = names.iter().filter(|name| Address::from_host(name).warning().is_none());
+    let errors = valid_hosts.filter_map(|name| name.parse::<DnsName>().err());
     errors
         .map(|error| {
             format!(
