@@ -6,6 +6,7 @@
 mod endpoint;
 mod instance;
 mod node;
+mod outputs;
 mod query;
 mod size;
 mod update;
@@ -14,9 +15,10 @@ mod validation;
 use std::time::Duration;
 
 pub use self::{
-    endpoint::{Continuity, Endpoint, EndpointHealth, next_endpoints},
+    endpoint::{Continuity, EmptiedService, Endpoint, EndpointHealth, PublishedEndpoints, next_endpoints},
     instance::{Check, CheckKind, CheckStatus, Definition, Instance, InstanceKey, InstanceKind, ProxyTarget},
     node::{CatalogNode, NodeChange, NodeEvent, StoredInstance},
+    outputs::CheckOutputs,
     query::{FAILOVER_DATACENTERS_MAX, PreparedQuery, QUERIES_MAX, QueryId, QueryTarget},
     update::{InstanceChange, NodeResult, NodeUpdate},
     validation::{InvalidInstance, is_usable_address},
@@ -39,6 +41,8 @@ pub const NODES_PER_COMMAND_MAX: usize = 1_024;
 pub const CHANGES_PER_UPDATE_MAX: usize = 2 * INSTANCES_PER_AGENT_MAX;
 /// How long the instances of a disconnected agent stay in the catalog.
 pub const DISCONNECTED_RETENTION: Duration = Duration::from_secs(72 * 3_600);
+/// Maximum number of [`EmptiedService`] records.
+pub const EMPTIED_SERVICES_MAX: usize = 4_096;
 
 /// The service that gateways register as. Every identity may subscribe to it.
 pub const GATEWAY_SERVICE: &str = "mesh-gateway";

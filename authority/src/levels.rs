@@ -237,6 +237,8 @@ pub const TOKEN_CREATORS: FeatureLevel = SIXTH;
 pub const OIDC_OPTIONS: FeatureLevel = SIXTH;
 /// Servers share the results of sign-ins, and datacenters report their global and stranded auth methods.
 pub const AUTH_METHOD_REPORTS: FeatureLevel = SIXTH;
+/// The catalog stores the output of failing checks, and the reason why a service has lost its last instance.
+pub const CATALOG_DETAILS: FeatureLevel = SIXTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -270,6 +272,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("HandbackPart", "RemovedDatacenter", EXPOSURE),
     ("HandbackPart", "RevokedServers", EXPOSURE),
     ("HandbackPart", "Tombstones", TOMBSTONES),
+    ("InstanceChange", "SetOutputs", CATALOG_DETAILS),
     ("Keeper", "Pod", POD_CERTIFICATES),
     ("KeyKind", "MlDsa44", POST_QUANTUM),
     ("KeyKind", "MlDsa65", POST_QUANTUM),
@@ -554,6 +557,7 @@ impl StateRecord {
             Self::CredentialHolders(_) => CREDENTIAL_HOLDERS,
             Self::PartyDetails(..) | Self::TrustRemoval(..) => PARTY_DETAILS,
             Self::GoneLeaf(..) => GONE_HOSTS,
+            Self::CheckOutputs(..) | Self::EmptiedService(_) => CATALOG_DETAILS,
             Self::Person(_) | Self::Creator(..) | Self::OneTimeTokenCreator(..) => TOKEN_CREATORS,
         }
     }

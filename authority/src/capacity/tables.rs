@@ -23,7 +23,7 @@ use crate::{
         people::IDLE_PEOPLE_MAX,
         traffic::FLOWS_MAX,
     },
-    catalog::{INSTANCES_MAX, INSTANCES_PER_AGENT_MAX, INSTANCES_PER_SERVICE_MAX, QUERIES_MAX},
+    catalog::{EMPTIED_SERVICES_MAX, INSTANCES_MAX, INSTANCES_PER_AGENT_MAX, INSTANCES_PER_SERVICE_MAX, QUERIES_MAX},
     cluster::{
         agent::{
             AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NAMESPACE_MAX, AGENT_TOKENS_PER_NAMESPACE_RESERVED,
@@ -482,6 +482,14 @@ pub const TABLES: &[TableLimit] = &[
         ],
         when_full: Fails { remedy: "Look for instances that no longer run with `carrack service list`" },
         count: |state| state.catalog().instance_count(),
+    },
+    TableLimit {
+        name: "emptied_services",
+        records: "services that have lost their last instance",
+        limit: EMPTIED_SERVICES_MAX,
+        shares: &[],
+        when_full: Evicts,
+        count: |state| state.catalog().emptied_services().count(),
     },
     TableLimit {
         name: "prepared_queries",

@@ -1,6 +1,10 @@
 //! The addresses at which a service accepts mTLS, and the rule that keeps an outage from emptying that list.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{id::Revision, spiffe::Name};
 
 /// An address at which a service accepts mTLS connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +24,29 @@ pub enum EndpointHealth {
     Critical,
 }
 
+/// A service's addresses, as a subscriber receives them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PublishedEndpoints {
+    pub endpoints: Arc<[Endpoint]>,
+    /// Whether the list is empty because its last instance was deregistered or removed, and not because of an outage.
+    pub is_withdrawn: bool,
+}
+
+impl From<Vec<Endpoint>> for PublishedEndpoints {
+    fn from(endpoints: Vec<Endpoint>) -> Self {
+        Self { endpoints: endpoints.into(), is_withdrawn: false }
+    }
+}
+
+/// A service that has lost its last instance that accepts mTLS. The record is deleted when it gets one again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EmptiedService {
+    pub service: Name,
+    /// The disconnected node whose expiry deleted the instance. `None` after a deregistration or a removal.
+    pub expired_node: Option<Name>,
+    pub modified: Revision,
+}
+
 /// Whether a subscriber can have missed changes before it received a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Continuity {
@@ -33,9 +60,14 @@ pub enum Continuity {
 ///
 /// An empty list does not prove that the instances have stopped. The servers delete the instances of an agent that
 /// stays disconnected, and a recovery can lose registrations. The subscriber therefore keeps an address, as
-/// unconfirmed, unless it has observed the deregistration. Any list with an instance replaces those addresses.
-pub fn next_endpoints(previous: &[Endpoint], received: Vec<Endpoint>, continuity: Continuity) -> Vec<Endpoint> {
-    if !received.is_empty() {
+/// unconfirmed, unless it has observed the deregistration. A withdrawal, or any list with an instance, replaces those
+/// addresses.
+pub fn next_endpoints(
+    previous: &[Endpoint],
+    received: PublishedEndpoints,
+    continuity: Continuity,
+) -> PublishedEndpoints {
+    if received.is_withdrawn || !received.endpoints.is_empty() {
         return received;
     }
 
@@ -46,5 +78,5 @@ pub fn next_endpoints(previous: &[Endpoint], received: Vec<Endpoint>, continuity
     };
 
     let kept = previous.iter().filter(may_still_serve);
-    kept.map(|endpoint| Endpoint { health: EndpointHealth::Unconfirmed, ..*endpoint }).collect()
+    kept.map(|endpoint| Endpoint { health: EndpointHealth::Unconfirmed, ..*endpoint }).collect::<Vec<_>>().into()
 }

@@ -36,6 +36,9 @@ impl InstanceChange {
             Self::Put(instance) => instance.size(),
             Self::SetStatuses(key, statuses) => key_size(key) + (1 + statuses.len()) * FIELD_BYTES,
             Self::Remove(key) => key_size(key),
+            Self::SetOutputs(key, outputs) => {
+                key_size(key) + FIELD_BYTES + outputs.texts().iter().map(|text| text_size(text)).sum::<usize>()
+            }
         };
         FIELD_BYTES + content
     }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CheckStatus, Instance, InstanceKey};
+use super::{CheckOutputs, CheckStatus, Instance, InstanceKey};
 use crate::{
     id::{Digest, Revision},
     outcome::Rejection,
@@ -29,13 +29,15 @@ pub enum InstanceChange {
     /// Sets the status of each check, in the order of the stored checks.
     SetStatuses(InstanceKey, Vec<CheckStatus>),
     Remove(InstanceKey),
+    /// Sets the outputs of a stored instance's checks. Any other change to the instance deletes them.
+    SetOutputs(InstanceKey, CheckOutputs),
 }
 
 impl InstanceChange {
     pub fn key(&self) -> InstanceKey {
         match self {
             Self::Put(instance) => instance.definition.key(),
-            Self::SetStatuses(key, _) | Self::Remove(key) => key.clone(),
+            Self::SetStatuses(key, _) | Self::Remove(key) | Self::SetOutputs(key, _) => key.clone(),
         }
     }
 }

@@ -3,8 +3,10 @@
 //!
 //! A node has a record exactly while it has instances. A node without an agent is disconnected. Every instance is in
 //! the indexes of its node and its service, and in the mesh index if it accepts mTLS.
+//! Only a stored instance has check outputs, and a service in the mesh index is not recorded as emptied.
 //! The names of queries are unique ignoring case.
 
+mod emptied;
 mod index;
 mod instances;
 mod lifecycle;
@@ -16,12 +18,12 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use self::index::InstanceIndex;
+use self::{emptied::EmptiedServices, index::InstanceIndex};
 use super::ApplyContext;
 use crate::{
     access::intention::DestinationKey,
     capacity::TenantCounts,
-    catalog::{CatalogNode, Definition, Endpoint, InstanceKey, PreparedQuery, QueryId, StoredInstance},
+    catalog::{CatalogNode, CheckOutputs, Definition, Endpoint, InstanceKey, PreparedQuery, QueryId, StoredInstance},
     id::Revision,
     outcome::WatchKey,
     spiffe::Name,
@@ -38,6 +40,9 @@ pub struct CatalogState {
     /// The number of entries in the two service indexes, for each watch key.
     watch_counts: TenantCounts<DestinationKey>,
     queries: OrdMap<QueryId, Arc<PreparedQuery>>,
+    /// The outputs of each instance that has any, by its node and key.
+    outputs: OrdMap<(Name, InstanceKey), Arc<CheckOutputs>>,
+    emptied: EmptiedServices,
 }
 
 impl CatalogState {
@@ -66,6 +71,18 @@ impl CatalogState {
 
     pub fn instance(&self, node: &Name, key: &InstanceKey) -> Option<&StoredInstance> {
         self.by_node.get(node, key.clone())
+    }
+
+    pub fn check_outputs(&self, node: &Name, key: &InstanceKey) -> Option<&CheckOutputs> {
+        self.outputs.get(&(node.clone(), key.clone())).map(Arc::as_ref)
+    }
+
+    /// Returns the start of a failing check's output, if its agent has reported one. Applications choose this text.
+    pub fn check_output(&self, node: &Name, key: &InstanceKey, check_id: &str) -> Option<&str> {
+        let outputs = self.check_outputs(node, key)?;
+        let position = self.instance(node, key)?.instance.checks.iter().position(|check| check.id == check_id)?;
+
+        outputs.texts().get(position).map(String::as_str).filter(|text| !text.is_empty())
     }
 
     /// Returns all instances. Like every list of instances, it is ordered by node and then by key.
@@ -116,6 +133,7 @@ impl CatalogState {
         }
 
         if let Some(service) = definition.mesh_service() {
+            self.emptied.remove(service);
             self.by_mesh_service.insert(service, (node.clone(), key.clone()), stored.clone());
         }
         self.by_service.insert(&definition.service, (node.clone(), key.clone()), stored.clone());
@@ -128,6 +146,7 @@ impl CatalogState {
         let stored = self.by_node.remove(node, key.clone())?;
         let definition = &stored.instance.definition;
 
+        self.outputs.remove(&(node.clone(), key.clone()));
         self.by_service.remove(&definition.service, (node.clone(), key.clone()));
         if let Some(service) = definition.mesh_service() {
             self.by_mesh_service.remove(service, (node.clone(), key.clone()));

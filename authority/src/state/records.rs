@@ -29,7 +29,7 @@ use crate::{
         people::{Creator, CredentialId, Person, PersonId},
         traffic::Flow,
     },
-    catalog::{CatalogNode, PreparedQuery, StoredInstance},
+    catalog::{CatalogNode, CheckOutputs, EmptiedService, InstanceKey, PreparedQuery, StoredInstance},
     cluster::{
         agent::{Acknowledgement, Agent, AgentToken, ProvenNode, ProvenPod},
         clock::ClusterClock,
@@ -302,6 +302,9 @@ pub enum StateRecord {
     Creator(CredentialId, Creator),
     /// The creator of a join, agent or federation token, by its secret's digest.
     OneTimeTokenCreator(Digest, PersonId),
+    /// The outputs of the instance with this node and key.
+    CheckOutputs(Name, InstanceKey, Arc<CheckOutputs>),
+    EmptiedService(Arc<EmptiedService>),
 }
 
 impl StateRecord {

@@ -66,7 +66,10 @@ fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
             true
         }
         // Instances are not audited.
-        StateRecord::CatalogNode(_) | StateRecord::Instance(_) => true,
+        StateRecord::CatalogNode(_)
+        | StateRecord::Instance(_)
+        | StateRecord::CheckOutputs(..)
+        | StateRecord::EmptiedService(_) => true,
         // The deletion of a credential stands for the deletion of its extension.
         StateRecord::Acme(AcmeRecord::Extension(id, _)) => {
             !transition.after.access().acme().includes_common_name(AccessorId(*id))

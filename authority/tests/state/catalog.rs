@@ -10,8 +10,8 @@ mod validation;
 use carrack_authority::{
     Command, Outcome, State,
     catalog::{
-        Check, CheckKind, CheckStatus, Definition, EndpointHealth, Instance, InstanceChange, InstanceKind, NodeChange,
-        NodeEvent, NodeResult, NodeUpdate, ProxyTarget,
+        Check, CheckKind, CheckOutputs, CheckStatus, Definition, EndpointHealth, Instance, InstanceChange,
+        InstanceKind, NodeChange, NodeEvent, NodeResult, NodeUpdate, ProxyTarget,
     },
     spiffe::Name,
 };
@@ -52,6 +52,13 @@ pub(crate) fn sidecar(service: &str, port: u16) -> Instance {
 
 pub(crate) fn put(instance: Instance) -> InstanceChange {
     InstanceChange::Put(Box::new(instance))
+}
+
+/// Returns the change that gives the first check of a critical instance this output.
+pub(crate) fn set_output(mut instance: Instance, text: &str) -> InstanceChange {
+    let text = text.to_owned();
+    instance.checks[0].status = CheckStatus::Critical;
+    InstanceChange::SetOutputs(instance.definition.key(), CheckOutputs::new(&instance, |_, _| Some(&text)))
 }
 
 /// Returns an update from the node's current agent and revision.

@@ -19,9 +19,10 @@ use std::{
 
 use carrack_authority::{
     Rejection, State,
-    catalog::{Instance, InstanceKey, NodeResult, NodeUpdate},
+    catalog::{CheckOutputs, Instance, InstanceKey, NodeResult, NodeUpdate},
     cluster::agent::Agent,
     id::{Digest, Revision},
+    levels::CATALOG_DETAILS,
 };
 use carrack_raft::{ProposeError, ReadError};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -61,6 +62,7 @@ pub struct ReportedInstance {
     pub instance: Instance,
     /// The digest of the registering token's secret. `None` if the agent sent no well-formed secret.
     pub secret: Option<Digest>,
+    pub outputs: CheckOutputs,
 }
 
 /// The response to a report.
@@ -136,6 +138,9 @@ fn compare_with(context: &ServerContext, state: &State, agent: &Agent, report: &
     let mut diff = Diff::new(state.catalog().on_node(node), report, &check, bytes_max);
     if state.cluster().pod_of_agent(node).is_some() {
         diff.apply_pod_limit(state.catalog().on_node(node).map(|stored| stored.instance.definition.key()).collect());
+    }
+    if state.cluster().supports(CATALOG_DETAILS) {
+        diff.add_outputs(report, |key| state.catalog().check_outputs(node, key), bytes_max);
     }
     let Diff { changes, refused, is_incomplete } = diff;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use carrack_authority::{
     catalog::{
         Check, CheckKind, CheckStatus, Definition, Endpoint, EndpointHealth, FAILOVER_DATACENTERS_MAX, Instance,
-        InstanceKey, InstanceKind, ProxyTarget, QueryTarget,
+        InstanceKey, InstanceKind, ProxyTarget, PublishedEndpoints, QueryTarget,
     },
     spiffe::Name,
 };
@@ -107,19 +107,24 @@ pub fn key_from_wire(key: &agent::InstanceKey) -> Result<InstanceKey, MalformedM
 }
 
 pub fn endpoints_to_wire(endpoints: &[Endpoint]) -> catalog::Endpoints {
-    catalog::Endpoints { endpoints: endpoints.iter().map(endpoint_to_wire).collect() }
+    catalog::Endpoints { endpoints: endpoints.iter().map(endpoint_to_wire).collect(), is_withdrawn: false }
 }
 
-pub fn endpoints_from_wire(message: &catalog::Endpoints) -> Result<Vec<Endpoint>, MalformedMessage> {
-    message.endpoints.iter().map(endpoint_from_wire).collect()
+pub fn published_endpoints_to_wire(published: &PublishedEndpoints) -> catalog::Endpoints {
+    catalog::Endpoints { is_withdrawn: published.is_withdrawn, ..endpoints_to_wire(&published.endpoints) }
+}
+
+pub fn endpoints_from_wire(message: &catalog::Endpoints) -> Result<PublishedEndpoints, MalformedMessage> {
+    let endpoints = message.endpoints.iter().map(endpoint_from_wire).collect::<Result<_, _>>()?;
+    Ok(PublishedEndpoints { endpoints, is_withdrawn: message.is_withdrawn })
 }
 
 /// Encodes the `endpoints` field of [`agent::FollowResponse`].
-pub fn encode_endpoints(endpoints: &[Endpoint]) -> Bytes {
-    endpoints_to_wire(endpoints).encode_to_vec().into()
+pub fn encode_endpoints(published: &PublishedEndpoints) -> Bytes {
+    published_endpoints_to_wire(published).encode_to_vec().into()
 }
 
-pub fn decode_endpoints(bytes: &[u8]) -> Result<Vec<Endpoint>, MalformedMessage> {
+pub fn decode_endpoints(bytes: &[u8]) -> Result<PublishedEndpoints, MalformedMessage> {
     let message = catalog::Endpoints::decode(bytes).map_err(|error| malformed_field("list of endpoints", error))?;
     endpoints_from_wire(&message)
 }
@@ -230,11 +235,13 @@ mod tests {
     fn instances_and_endpoints_round_trip() {
         assert_eq!(decode_instance(&encode_instance(&sidecar())).unwrap(), sidecar());
 
-        let endpoints = [
+        let endpoints = vec![
             Endpoint { address: "192.0.2.1:443".parse().unwrap(), health: EndpointHealth::Passing },
             Endpoint { address: "[2001:db8::1]:65535".parse().unwrap(), health: EndpointHealth::Critical },
         ];
-        assert_eq!(decode_endpoints(&encode_endpoints(&endpoints)).unwrap(), endpoints);
+        for published in [endpoints.into(), PublishedEndpoints { is_withdrawn: true, ..Default::default() }] {
+            assert_eq!(decode_endpoints(&encode_endpoints(&published)).unwrap(), published);
+        }
     }
 
     #[test]

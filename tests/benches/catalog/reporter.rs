@@ -46,8 +46,11 @@ impl Reporter {
         }
 
         let secret = Bytes::copy_from_slice(token.as_bytes());
-        let encode =
-            |instance: &Instance| ReportedInstance { instance: encode_instance(instance), secret: secret.clone() };
+        let encode = |instance: &Instance| ReportedInstance {
+            instance: encode_instance(instance),
+            secret: secret.clone(),
+            outputs: Vec::new(),
+        };
         Self {
             client: AgentsClient::new(channel),
             address: host.address,

@@ -6,7 +6,7 @@ use super::CatalogState;
 use crate::{
     access::acl::namespace::{reserve, share},
     catalog::{
-        CHANGES_PER_UPDATE_MAX, CheckStatus, Definition, INSTANCES_MAX, INSTANCES_PER_AGENT_MAX,
+        CHANGES_PER_UPDATE_MAX, CheckOutputs, CheckStatus, Definition, INSTANCES_MAX, INSTANCES_PER_AGENT_MAX,
         INSTANCES_PER_SERVICE_MAX, Instance, InstanceChange, InstanceKey, NODES_PER_COMMAND_MAX, NodeResult,
         NodeUpdate, StoredInstance, is_usable_address,
     },
@@ -44,6 +44,10 @@ impl CatalogState {
             return NodeResult::Outdated;
         }
 
+        let changed = update.changes.iter().filter_map(|changed| self.instance(&update.node, &changed.key()));
+        let mesh_services: Vec<_> =
+            changed.filter_map(|stored| stored.instance.definition.mesh_service()).cloned().collect();
+
         let mut has_changed = false;
         let mut refused = Vec::new();
         for instance_change in &update.changes {
@@ -55,6 +59,7 @@ impl CatalogState {
 
         if has_changed {
             self.advance_node(change, &update.node, update.address);
+            self.record_emptied(change, cluster, mesh_services, None);
         }
         self.set_address(change, &update.node, update.address);
         self.set_disconnected_at(change, &update.node, None);
@@ -83,7 +88,35 @@ impl CatalogState {
                 Ok(self.put_instance(change, node, instance))
             }
             InstanceChange::Remove(key) => Ok(self.delete_instance(change, node, key)),
+            InstanceChange::SetOutputs(key, outputs) => self.set_outputs(change, node, key, outputs),
         }
+    }
+
+    /// Returns whether the outputs differed from the stored ones.
+    fn set_outputs(
+        &mut self,
+        change: &mut ApplyContext,
+        node: &Name,
+        key: &InstanceKey,
+        outputs: &CheckOutputs,
+    ) -> Result<bool, Rejection> {
+        if !outputs.is_bounded() {
+            return Err(check::invalid("the output of the checks", "it is too long"));
+        }
+
+        // An earlier change in the same update may have been refused.
+        let Some(stored) = self.instance(node, key) else { return Ok(false) };
+        if self.check_outputs(node, key).unwrap_or(&CheckOutputs::default()) == outputs {
+            return Ok(false);
+        }
+
+        self.touch_services(change, stored);
+        if outputs.is_empty() {
+            self.outputs.remove(&(node.clone(), key.clone()));
+        } else {
+            self.outputs.insert((node.clone(), key.clone()), Arc::new(outputs.clone()));
+        }
+        Ok(true)
     }
 
     /// Returns a copy of a stored instance whose checks have these statuses.

@@ -1,7 +1,7 @@
 //! Updates the tables after a recovery, a change in the federation or the deletion of a namespace. Every method lists
 //! all fields without `..`, so a new table does not compile until all of them handle it.
 
-use super::CatalogState;
+use super::{CatalogState, EmptiedServices};
 use crate::{access::acl::Role, state::ApplyContext};
 
 impl CatalogState {
@@ -15,7 +15,12 @@ impl CatalogState {
             namespace_counts: _,
             watch_counts: _,
             queries: _,
+            outputs: _,
+            emptied,
         } = self;
+
+        // These services may have got instances after the backup.
+        *emptied = EmptiedServices::default();
     }
 
     /// Runs after a promotion, a reattachment or the removal of another datacenter.
@@ -29,12 +34,15 @@ impl CatalogState {
             namespace_counts: _,
             watch_counts: _,
             queries: _,
+            outputs: _,
+            emptied: _,
         } = self;
     }
 
     pub(in crate::state) fn on_delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) {
         let Self {
             queries,
+            emptied,
             // `delete_instances_in` updates these.
             by_service: _,
             namespace_counts: _,
@@ -42,7 +50,11 @@ impl CatalogState {
             by_node: _,
             by_mesh_service: _,
             watch_counts: _,
+            outputs: _,
         } = self;
+
+        // Every service of a deleted namespace is withdrawn, without a record.
+        emptied.remove_namespace(change, record.namespace());
 
         let obsolete = queries.values().filter(|query| query.target.service.namespace() == record.namespace());
         let ids: Vec<_> = obsolete.map(|query| query.id).collect();

@@ -28,7 +28,10 @@ impl CatalogState {
             match event {
                 NodeEvent::Connected if cluster.agent(name).is_some() => self.set_disconnected_at(change, name, None),
                 NodeEvent::Disconnected => self.disconnect_node(change, name),
-                NodeEvent::Expired if is_overdue => self.delete_node(change, name),
+                NodeEvent::Expired if is_overdue => {
+                    let mesh_services = self.delete_node(change, name);
+                    self.record_emptied(change, cluster, mesh_services, Some(name));
+                }
                 NodeEvent::Connected | NodeEvent::Expired => {}
             }
         }
@@ -42,8 +45,17 @@ impl CatalogState {
         }
     }
 
-    /// Deletes a node and all of its instances.
-    pub(in crate::state) fn delete_node(&mut self, change: &mut ApplyContext, name: &Name) {
+    /// Deletes a node whose instances must not be used again, even by subscribers that have no other address.
+    pub(in crate::state) fn withdraw_node(&mut self, change: &mut ApplyContext, cluster: &ClusterState, name: &Name) {
+        let mesh_services = self.delete_node(change, name);
+        self.record_emptied(change, cluster, mesh_services, None);
+    }
+
+    /// Deletes a node and all of its instances. Returns the services for which they accepted mTLS.
+    fn delete_node(&mut self, change: &mut ApplyContext, name: &Name) -> Vec<Name> {
+        let mesh_services = self.on_node(name).filter_map(|stored| stored.instance.definition.mesh_service());
+        let mesh_services = mesh_services.cloned().collect();
+
         let keys: Vec<_> = self.on_node(name).map(|stored| stored.instance.definition.key()).collect();
         for key in &keys {
             self.delete_instance(change, name, key);
@@ -52,6 +64,7 @@ impl CatalogState {
         if self.nodes.remove(name).is_some() {
             change.touch(WatchKey::Catalog);
         }
+        mesh_services
     }
 
     /// Moves the disconnections that are in the future to `now`, after cluster time was set back.

@@ -16,6 +16,8 @@ impl CatalogState {
             nodes,
             by_node,
             queries,
+            outputs,
+            emptied,
             // These are rebuilt from the instances.
             by_service: _,
             by_mesh_service: _,
@@ -26,6 +28,13 @@ impl CatalogState {
         sections.add(Section::CatalogNodes, nodes.values().cloned().map(StateRecord::CatalogNode));
         sections.add(Section::Instances, by_node.all().cloned().map(StateRecord::Instance));
         sections.add(Section::Queries, queries.values().cloned().map(StateRecord::Query));
+        sections.add(Section::EmptiedServices, emptied.records().cloned().map(StateRecord::EmptiedService));
+        sections.add(
+            Section::CheckOutputs,
+            outputs
+                .iter()
+                .map(|((node, key), texts)| StateRecord::CheckOutputs(node.clone(), key.clone(), texts.clone())),
+        );
     }
 
     pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
@@ -42,6 +51,13 @@ impl CatalogState {
                 ensure_unique("the name of a prepared query", same_name)?;
                 ensure_unique("a prepared query", self.queries.insert(query.id, query))
             }
+            StateRecord::CheckOutputs(node, key, _) if self.instance(&node, &key).is_none() => {
+                Err(contradiction(format!("check outputs on the node `{node}`"), "their instance does not exist"))
+            }
+            StateRecord::CheckOutputs(node, key, outputs) => {
+                ensure_unique("the check outputs of an instance", self.outputs.insert((node, key), outputs))
+            }
+            StateRecord::EmptiedService(record) => ensure_unique("an emptied service", self.emptied.insert(record)),
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
     }

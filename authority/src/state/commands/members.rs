@@ -31,7 +31,8 @@ impl State {
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
         self.retire_agent(change, node, expected)?;
-        self.catalog.delete_node(change, node);
+        self.catalog.withdraw_node(change, &self.cluster, node);
+        self.catalog.withdraw_expired(change, &self.cluster, node);
         Ok(Outcome::Done)
     }
 
@@ -47,7 +48,7 @@ impl State {
 
         if self.cluster.pod_of_agent(node).is_some() {
             self.release_pod_agent(change, node)?;
-            self.catalog.delete_node(change, node);
+            self.catalog.withdraw_node(change, &self.cluster, node);
             self.roots.remove_party(change, &PartyId::Agent(node.clone()));
         } else {
             self.catalog.disconnect_node(change, node);

@@ -186,9 +186,11 @@ impl State {
             | StateRecord::Recovery(_)
             | StateRecord::HandbackHold => self.recovery.load_record(record),
 
-            StateRecord::CatalogNode(_) | StateRecord::Instance(_) | StateRecord::Query(_) => {
-                self.catalog.load_record(record)
-            }
+            StateRecord::CatalogNode(_)
+            | StateRecord::Instance(_)
+            | StateRecord::Query(_)
+            | StateRecord::CheckOutputs(..)
+            | StateRecord::EmptiedService(_) => self.catalog.load_record(record),
 
             StateRecord::Modified(..) | StateRecord::Changed(..) | StateRecord::Forgotten(..) => {
                 self.revisions.load_record(record, self.index)

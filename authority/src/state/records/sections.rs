@@ -117,6 +117,8 @@ pub(in crate::state) enum Section {
     People,
     Creators,
     OneTimeTokenCreators,
+    CheckOutputs,
+    EmptiedServices,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -125,6 +125,8 @@ impl StateRecord {
             | Self::Flow(_)
             | Self::CatalogNode(_)
             | Self::Instance(_)
+            | Self::CheckOutputs(..)
+            | Self::EmptiedService(_)
             | Self::Clock(_)
             | Self::RolledBack(_)
             | Self::RequestedRoot(_)

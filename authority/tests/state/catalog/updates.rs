@@ -96,3 +96,16 @@ fn deleted_services_leave_no_revisions() {
         state.to_records().filter(|record| matches!(record, StateRecord::Modified(WatchKey::Service(_), _)));
     assert_eq!(revisions.count(), 1);
 }
+
+#[test]
+fn an_output_is_shortened_and_lasts_until_its_instance_changes() {
+    let mut state = with_web();
+    let key = sidecar("web", 443).definition.key();
+    let set_status = |status| InstanceChange::SetStatuses(key.clone(), vec![status]);
+
+    report(&mut state, "n1", [set_status(CheckStatus::Critical), set_output(sidecar("web", 443), &"€".repeat(100))]);
+    assert_eq!(state.catalog().check_output(&name("n1"), &key, "tcp"), Some("€".repeat(85).as_str()));
+
+    report(&mut state, "n1", [set_status(CheckStatus::Warning)]);
+    assert_eq!(state.catalog().check_output(&name("n1"), &key, "tcp"), None);
+}

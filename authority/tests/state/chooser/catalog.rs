@@ -3,12 +3,13 @@
 use carrack_authority::{
     Command, State,
     catalog::{CheckStatus, FAILOVER_DATACENTERS_MAX, InstanceChange, NodeChange, NodeEvent, QueryId, QueryTarget},
+    levels::CATALOG_DETAILS,
     spiffe::Name,
 };
 
 use super::Chooser;
 use crate::{
-    catalog::{native, plain, put, service_name, sidecar, update},
+    catalog::{native, plain, put, service_name, set_output, sidecar, update},
     world::*,
 };
 
@@ -62,6 +63,9 @@ impl Chooser<'_> {
 
         match self.below(4) {
             0 | 1 => put(instance),
+            2 if self.level_max >= CATALOG_DETAILS && self.once_in(2) => {
+                set_output(instance, self.of(&["refused", ""]))
+            }
             2 => InstanceChange::SetStatuses(instance.definition.key(), vec![CheckStatus::Critical]),
             _ => InstanceChange::Remove(instance.definition.key()),
         }

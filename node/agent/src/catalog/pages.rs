@@ -24,10 +24,15 @@ pub(super) fn paginate(snapshot: &Snapshot, based_on: Revision, address: IpAddr)
         keeps_unlisted: snapshot.keeps_unlisted,
     });
 
-    for (instance, secret) in &snapshot.instances {
-        let reported =
-            ReportedInstance { instance: encode_instance(instance), secret: secret.as_bytes().to_vec().into() };
-        pages.reserve(reported.instance.len() + reported.secret.len()).instances.push(reported);
+    for (instance, secret, outputs) in &snapshot.instances {
+        let reported = ReportedInstance {
+            instance: encode_instance(instance),
+            secret: secret.as_bytes().to_vec().into(),
+            outputs: outputs.texts().to_vec(),
+        };
+        let output_bytes: usize = reported.outputs.iter().map(|text| text.len() + ITEM_FRAMING_BYTES).sum();
+
+        pages.reserve(reported.instance.len() + reported.secret.len() + output_bytes).instances.push(reported);
     }
 
     for key in snapshot.removed.iter().map(key_to_wire) {

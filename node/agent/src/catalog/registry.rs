@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use carrack_authority::{
-    catalog::{Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKey, InvalidInstance},
+    catalog::{CheckOutputs, Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKey, InvalidInstance},
     levels,
     spiffe::Name,
 };
@@ -12,12 +12,19 @@ use uuid::Uuid;
 
 use super::store::{AGENT_INSTANCES_PER_NAMESPACE_MAX, AGENT_INSTANCES_PER_SERVICE_MAX, LeaseId, Store};
 
-/// An instance, with the details that stay on its agent.
+/// An instance, with the details that its agent knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalInstance {
     pub instance: Instance,
     /// The latest output of each check, by check ID.
     pub outputs: BTreeMap<String, String>,
+}
+
+impl LocalInstance {
+    /// Returns the part of the outputs that the catalog stores.
+    pub(super) fn failure_outputs(&self) -> CheckOutputs {
+        CheckOutputs::new(&self.instance, |_, check| self.outputs.get(&check.id))
+    }
 }
 
 impl From<Instance> for LocalInstance {

@@ -18,7 +18,7 @@ use carrack_proto::{
 };
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tonic::Code;
 
@@ -34,6 +34,9 @@ pub const RESTART_GRACE: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum delay before a retry. The server's status problem expires unless the agent repeats a refused report.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
+/// The shortest and the longest interval between reports that only update the output of a failing check.
+const OUTPUT_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const OUTPUT_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a report, which can wait behind the reports of other agents.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,7 +107,23 @@ pub(super) async fn run(
         backoff: Backoff::new(2 * REPORT_INTERVAL, RETRY_DELAY_MAX),
         log_limiter: LogLimiter::default(),
     };
-    tokio::join!(time_restart_grace(registry, heartbeats), reporter.run());
+    tokio::join!(time_restart_grace(registry, heartbeats), refresh_outputs(registry), reporter.run());
+}
+
+/// Reports changed outputs. The interval grows while they keep changing, for example because they contain a timestamp.
+async fn refresh_outputs(registry: &Registry) {
+    let mut backoff = Backoff::new(OUTPUT_INTERVAL_MIN, OUTPUT_INTERVAL_MAX);
+
+    loop {
+        sleep(backoff.next_delay()).await;
+
+        let has_changed = registry.store.borrow().has_unreported_outputs();
+        if has_changed {
+            registry.modify(Store::refresh_outputs);
+        } else {
+            backoff.reset();
+        }
+    }
 }
 
 /// Finishes the restart grace. A lost connection restarts it, because programs need a server to log in.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_authority::{
-    catalog::{Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKey},
+    catalog::{CheckOutputs, Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKey},
     spiffe::Name,
 };
 use uuid::Uuid;
@@ -28,6 +28,8 @@ struct Claim {
     lease: LeaseId,
     local: LocalInstance,
     secret: Uuid,
+    /// The outputs that reports carry. They lag behind those of `local`, because an output can change with every run.
+    reported_outputs: CheckOutputs,
     /// The first version of the store whose reports contain this definition.
     defined_in: u64,
     /// The servers' latest response to this definition.
@@ -37,8 +39,8 @@ struct Claim {
 /// The contents of one report.
 pub(super) struct Snapshot {
     pub(super) version: u64,
-    /// Each instance, with the secret of its token.
-    pub(super) instances: Vec<(Instance, Uuid)>,
+    /// Each instance, with the secret of its token and the outputs of its checks.
+    pub(super) instances: Vec<(Instance, Uuid, CheckOutputs)>,
     pub(super) keeps_unlisted: bool,
     pub(super) removed: Vec<InstanceKey>,
 }
@@ -85,7 +87,9 @@ impl Store {
         }
 
         for (key, local) in instances {
-            self.put_claim(key, Claim { lease, local, secret, defined_in: self.version + 1, outcome: None });
+            let reported_outputs = local.failure_outputs();
+            let claim = Claim { lease, local, secret, reported_outputs, defined_in: self.version + 1, outcome: None };
+            self.put_claim(key, claim);
         }
         Ok(())
     }
@@ -111,6 +115,18 @@ impl Store {
         self.version += 1;
     }
 
+    pub(super) fn has_unreported_outputs(&self) -> bool {
+        self.active_claims().any(|claim| claim.reported_outputs != claim.local.failure_outputs())
+    }
+
+    /// Lets the next report carry the latest output of each check.
+    pub(super) fn refresh_outputs(&mut self) {
+        for claim in self.claims.values_mut().flatten() {
+            claim.reported_outputs = claim.local.failure_outputs();
+        }
+        self.version += 1;
+    }
+
     pub(super) const fn version(&self) -> u64 {
         self.version
     }
@@ -126,9 +142,11 @@ impl Store {
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
+        let describe = |claim: &Claim| (self.reported_instance(claim), claim.secret, claim.reported_outputs.clone());
+
         Snapshot {
             version: self.version,
-            instances: self.active_claims().map(|claim| (self.reported_instance(claim), claim.secret)).collect(),
+            instances: self.active_claims().map(describe).collect(),
             keeps_unlisted: !self.is_grace_over,
             removed: self.removed.iter().cloned().collect(),
         }
@@ -257,9 +275,16 @@ impl Store {
             claim.outcome = former.outcome.take();
         }
 
+        // The first explanation of a failure is reported immediately, and later ones wait for a refresh.
+        if former.local.instance == claim.local.instance && !former.reported_outputs.is_empty() {
+            claim.reported_outputs = former.reported_outputs.clone();
+        }
+        let has_changed =
+            former.local.instance != claim.local.instance || former.reported_outputs != claim.reported_outputs;
+
         // The server does not check the token of a definition that it has already stored.
         let needs_new_token = former.secret != claim.secret && claim.outcome != Some(Ok(()));
-        if is_active && (needs_new_token || former.local.instance != claim.local.instance) {
+        if is_active && (needs_new_token || has_changed) {
             self.version += 1;
         }
         *former = claim;

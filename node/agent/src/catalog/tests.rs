@@ -3,7 +3,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use carrack_authority::{
-    catalog::{Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKind},
+    catalog::{Check, CheckKind, CheckStatus, Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKind},
     id::Revision,
     spiffe::Name,
 };
@@ -140,7 +140,7 @@ fn a_service_and_a_namespace_leave_room_for_others() {
 fn a_large_report_is_split_into_pages() {
     let mut large = instance("web", "web").instance;
     large.definition.tags = vec!["x".repeat(4000)];
-    let instances = vec![(large, Uuid::nil()); INSTANCES_PER_AGENT_MAX];
+    let instances = vec![(large, Uuid::nil(), Default::default()); INSTANCES_PER_AGENT_MAX];
     let snapshot = store::Snapshot { version: 1, instances, keeps_unlisted: false, removed: Vec::new() };
 
     let pages = pages::paginate(&snapshot, Revision(0), [10, 0, 0, 1].into());
@@ -244,4 +244,27 @@ async fn a_registration_waits_for_the_feature_level() {
 
     server.heartbeat(0, 1);
     assert_eq!(server.accept(2).await.instances.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_output_that_changes_every_second_is_reported_less_and_less_often() {
+    let (mut server, registry) = ScriptedServer::start(0);
+    let lease = registry.lease();
+    let check = Check { id: "http".into(), name: "HTTP".into(), kind: CheckKind::Http, status: CheckStatus::Critical };
+    let mut local = instance("web", "web");
+    local.instance.checks.push(check);
+
+    let mut reported = Vec::new();
+    for second in 0..HOUR.as_secs() {
+        local.outputs.insert("http".into(), format!("run {second}"));
+        lease.set(vec![local.clone()], Uuid::nil(), |_| true).unwrap();
+
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if !server.calls.is_empty() {
+            reported.push(server.accept(second + 1).await.instances.remove(0).outputs);
+        }
+    }
+
+    assert_eq!(reported[0], ["run 0"]);
+    assert!((12..25).contains(&reported.len()), "{reported:?}");
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
-    catalog::{CheckStatus, Definition, Instance, InstanceKey, InvalidInstance},
+    catalog::{Check, CheckKind, CheckStatus, Definition, Instance, InstanceKey, InvalidInstance},
     spiffe::Name,
     time::Timestamp,
 };
@@ -233,15 +233,21 @@ impl Table {
         let entry = self.entries.get_mut(&handle.file).filter(|_| handle.results.has_changed().is_ok());
         let Some(entry) = entry else { return Ok(()) };
 
+        let Some(state) = entry.checks.get_mut(&handle.check.id) else { return Ok(()) };
+        let output = &output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)];
+        let is_new_failure = status != CheckStatus::Passing && state.output != output;
+        state.output = output.into();
+
         if *handle.results.borrow() != status {
             let record = entry.record.clone().with_status(&handle.check.id, status);
             entry.publish(&record)?;
             entry.record = record;
             self.outdated.insert(handle.file);
+        } else if is_new_failure {
+            entry.publish(&entry.record)?;
         }
 
-        if let Some(state) = entry.checks.get_mut(&handle.check.id) {
-            state.output = output[..output.floor_char_boundary(OUTPUT_BYTES_MAX)].into();
+        if let Some(state) = entry.checks.get(&handle.check.id) {
             state.results.send_replace(status);
         }
         Ok(())
@@ -300,8 +306,25 @@ impl Entry {
     }
 
     fn publish(&self, record: &Record) -> Result<(), RegisterError> {
+        let mut instances = local_instances(record);
+        for LocalInstance { instance, outputs } in &mut instances {
+            for check in instance.checks.iter().filter(|check| check.status != CheckStatus::Passing) {
+                outputs.insert(check.id.clone(), self.explain_failure(record, check));
+            }
+        }
+
         // An HTTP registration never supersedes one from the socket.
-        self.lease.set(local_instances(record), record.secret, |_| false)
+        self.lease.set(instances, record.secret, |_| false)
+    }
+
+    /// Returns a check's latest output. Maintenance has no output, so its reason takes that place.
+    fn explain_failure(&self, record: &Record, check: &Check) -> String {
+        let explanation = if check.kind == CheckKind::Maintenance {
+            record.check(&check.id).map(|maintenance| &maintenance.notes)
+        } else {
+            self.checks.get(&check.id).map(|state| &state.output)
+        };
+        explanation.cloned().unwrap_or_default()
     }
 }
 

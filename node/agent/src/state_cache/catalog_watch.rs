@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     access::acl::token::secret_digest,
-    catalog::{Endpoint, QueryTarget, may_discover, next_endpoints},
+    catalog::{PublishedEndpoints, QueryTarget, may_discover, next_endpoints},
     levels::CATALOG,
     spiffe::Name,
 };
@@ -98,7 +98,7 @@ impl StateCache {
         self: &Arc<Self>,
         service: &Name,
         secret: Uuid,
-    ) -> Result<CatalogWatch<Arc<[Endpoint]>>, CatalogWatchError> {
+    ) -> Result<CatalogWatch<PublishedEndpoints>, CatalogWatchError> {
         self.watch_catalog(Topic::Endpoints(service.clone()), secret, |cached| match cached {
             CachedValue::Endpoints(endpoints) => Some(endpoints.clone()),
             _ => None,
@@ -131,9 +131,9 @@ impl StateCache {
         Ok(CatalogWatch { state_cache: self.clone(), topic, id, cached, read })
     }
 
-    pub(crate) fn update_endpoints(&self, service: &Name, received: Vec<Endpoint>) {
+    pub(crate) fn update_endpoints(&self, service: &Name, received: PublishedEndpoints) {
         self.topics.lock().catalog.update(&Topic::Endpoints(service.clone()), |cached, continuity| {
-            CachedValue::Endpoints(next_endpoints(cached.endpoints(), received, continuity).into())
+            CachedValue::Endpoints(next_endpoints(cached.endpoints(), received, continuity))
         });
     }
 

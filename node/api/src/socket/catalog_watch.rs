@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_stream::try_stream;
 use carrack_agent::state_cache::{CatalogWatch, CatalogWatchError, StateCache};
 use carrack_authority::{
-    catalog::{Endpoint, QueryTarget, may_discover},
+    catalog::{PublishedEndpoints, QueryTarget, may_discover},
     spiffe::Name,
 };
 use carrack_base::local_sockets::Caller;
@@ -25,7 +25,7 @@ pub(super) async fn watch_endpoints(
     identities: Arc<Identities>,
     caller: Caller,
     service: Name,
-) -> Result<RpcStream<Arc<[Endpoint]>>, Status> {
+) -> Result<RpcStream<PublishedEndpoints>, Status> {
     watch_catalog(identities, caller, ServiceEndpoints(service)).await
 }
 
@@ -53,7 +53,7 @@ trait WatchSubject: Send + 'static {
 struct ServiceEndpoints(Name);
 
 impl WatchSubject for ServiceEndpoints {
-    type Value = Arc<[Endpoint]>;
+    type Value = PublishedEndpoints;
 
     fn open(
         &self,

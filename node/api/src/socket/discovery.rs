@@ -8,7 +8,7 @@ use carrack_proto::{
         DeregisterRequest, Deregistered, Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest,
         WatchQueryRequest, discovery_server,
     },
-    convert::catalog::{endpoints_to_wire, query_to_wire},
+    convert::catalog::{published_endpoints_to_wire, query_to_wire},
 };
 use futures::TryStreamExt;
 use tonic::{Request, Response, Status, Streaming};
@@ -66,7 +66,7 @@ impl Discovery {
         let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
         let lists = watch_endpoints(self.identities.clone(), caller, service).await?;
-        Ok(Response::new(Box::pin(lists.map_ok(|endpoints| endpoints_to_wire(&endpoints)))))
+        Ok(Response::new(Box::pin(lists.map_ok(|endpoints| published_endpoints_to_wire(&endpoints)))))
     }
 
     async fn watch_query(

@@ -10,6 +10,7 @@ mod subscription;
 use std::{sync::Arc, time::Duration};
 
 use async_stream::{stream, try_stream};
+use carrack_authority::catalog::PublishedEndpoints;
 use carrack_authority::text::redacted::Redacted;
 use carrack_base::{local_sockets::Caller, log, log_limiter::LogLimiter};
 use carrack_proto::{
@@ -103,7 +104,7 @@ impl EndpointDiscovery {
                         log::warn!(%caller, %service, error = error.message(), suppressed, "cannot send a service's \
                             addresses to Envoy, which keeps any that it has");
                     }
-                    yield if omits_warnings { list.map(|endpoints| fail_warnings(&endpoints)) } else { list };
+                    yield if omits_warnings { list.map(|list| PublishedEndpoints { endpoints: fail_warnings(&list.endpoints), ..list }) } else { list };
                 }
 
                 sleep(RETRY_INTERVAL).await;

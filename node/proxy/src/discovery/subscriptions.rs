@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_authority::{
-    catalog::{Continuity, Endpoint, next_endpoints},
+    catalog::{Continuity, Endpoint, PublishedEndpoints, next_endpoints},
     spiffe::Name,
 };
 use carrack_base::log;
@@ -166,14 +166,15 @@ impl ServiceWatcher {
         Err(DiscoveryError::Closed)
     }
 
-    fn publish(&self, received: Vec<Endpoint>, continuity: Continuity) {
+    fn publish(&self, received: PublishedEndpoints, continuity: Continuity) {
         let previous = self.sender.borrow().clone();
-        let endpoints = next_endpoints(previous.endpoints.as_deref().unwrap_or_default(), received, continuity);
+        let endpoints =
+            next_endpoints(previous.endpoints.as_deref().unwrap_or_default(), received, continuity).endpoints;
 
         if self.logs_changes {
             self.log_change(previous, &endpoints);
         }
-        self.sender.send_replace(EndpointList { endpoints: Some(endpoints.into()), error: None });
+        self.sender.send_replace(EndpointList { endpoints: Some(endpoints), error: None });
     }
 
     fn log_change(&self, previous: EndpointList, endpoints: &[Endpoint]) {

@@ -273,7 +273,7 @@ impl Topics {
             Topic::Revoked => {
                 Update::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))
             }
-            Topic::Endpoints(service) => Update::Endpoints(encode_endpoints(&state.catalog().endpoints(service))),
+            Topic::Endpoints(service) => Update::Endpoints(encode_endpoints(&state.published_endpoints(service))),
             Topic::Query(name_or_id) => {
                 let query = state.catalog().find_query(name_or_id);
                 Update::Query(encode_query(query.map(|query| &query.target)))

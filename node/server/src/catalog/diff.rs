@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::catalog::{
-    Check, CheckKind, CheckStatus, Instance, InstanceChange, InstanceKey, StoredInstance,
+    CHANGES_PER_UPDATE_MAX, Check, CheckKind, CheckOutputs, CheckStatus, Instance, InstanceChange, InstanceKey,
+    StoredInstance,
 };
 
 use super::{
@@ -81,6 +82,38 @@ impl Diff {
             }
             fits
         });
+    }
+
+    /// Uses the rest of the turn for changed outputs, so that they never delay a change of health.
+    pub(super) fn add_outputs<'a>(
+        &mut self,
+        report: &InstanceReport,
+        stored_outputs: impl Fn(&InstanceKey) -> Option<&'a CheckOutputs>,
+        bytes_max: usize,
+    ) {
+        if self.is_incomplete {
+            return;
+        }
+
+        let changed: BTreeSet<_> = self.changes.iter().map(InstanceChange::key).collect();
+        let refused: BTreeSet<_> = self.refused.iter().map(|(key, _)| key).collect();
+        let mut bytes: usize = self.changes.iter().map(InstanceChange::size).sum();
+
+        for (key, reported) in report.instances.iter().filter(|(key, _)| !refused.contains(key)) {
+            // A change to an instance deletes its outputs.
+            let stored = if changed.contains(key) { None } else { stored_outputs(key) };
+            if *stored.unwrap_or(&CheckOutputs::default()) == reported.outputs {
+                continue;
+            }
+
+            let change = InstanceChange::SetOutputs(key.clone(), reported.outputs.clone());
+            bytes += change.size();
+            if bytes > bytes_max || self.changes.len() >= CHANGES_PER_UPDATE_MAX {
+                self.is_incomplete = true;
+                return;
+            }
+            self.changes.push(change);
+        }
     }
 
     /// Leaves the instances that exceed a limit to the next report, because a removal may make room for them.

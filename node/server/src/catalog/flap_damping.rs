@@ -33,7 +33,8 @@ struct HealthChanges {
 impl FlapDamping {
     /// Records an update. Returns the time for its response, if the response must be delayed.
     pub(super) fn schedule_response(&self, update: &NodeUpdate) -> Option<Instant> {
-        if !update.changes.iter().all(|change| matches!(change, InstanceChange::SetStatuses(..))) {
+        let is_health = |change: &_| matches!(change, InstanceChange::SetStatuses(..) | InstanceChange::SetOutputs(..));
+        if !update.changes.iter().all(is_health) {
             return None;
         }
 

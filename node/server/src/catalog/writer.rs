@@ -74,6 +74,7 @@ fn remove_additions(state: &State, updates: &mut Vec<NodeUpdate>) {
         changes.retain(|change| match change {
             InstanceChange::Put(instance) => state.catalog().instance(node, &instance.definition.key()).is_some(),
             InstanceChange::SetStatuses(..) | InstanceChange::Remove(_) => true,
+            InstanceChange::SetOutputs(..) => false,
         });
         !changes.is_empty()
     });

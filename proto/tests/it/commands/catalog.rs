@@ -5,8 +5,9 @@ use std::{net::Ipv6Addr, sync::Arc};
 use carrack_authority::{
     Command, Outcome, Rejection, WatchKey,
     catalog::{
-        CatalogNode, Check, CheckKind, CheckStatus, Definition, Instance, InstanceChange, InstanceKind, NodeChange,
-        NodeEvent, NodeResult, NodeUpdate, PreparedQuery, ProxyTarget, QueryId, QueryTarget, StoredInstance,
+        CatalogNode, Check, CheckKind, CheckOutputs, CheckStatus, Definition, EmptiedService, Instance, InstanceChange,
+        InstanceKind, NodeChange, NodeEvent, NodeResult, NodeUpdate, PreparedQuery, ProxyTarget, QueryId, QueryTarget,
+        StoredInstance,
     },
     id::{Digest, Revision},
     levels::CATALOG,
@@ -51,6 +52,15 @@ fn changes() -> Vec<InstanceChange> {
     changes
 }
 
+fn outputs() -> CheckOutputs {
+    let text = "o".to_owned();
+    CheckOutputs::new(&instance(InstanceKind::Plain), |_, _| Some(&text))
+}
+
+fn output_change() -> InstanceChange {
+    InstanceChange::SetOutputs(changes()[0].key(), outputs())
+}
+
 fn query() -> PreparedQuery {
     let id = QueryId(Uuid::from_u128(16));
     let target = QueryTarget { service: service(), only_passing: true, connect: false, failover: vec![name("dc2")] };
@@ -71,7 +81,8 @@ pub(crate) fn commands() -> Vec<Command> {
     let changes = vec![RestoreChange::PutQuery(Arc::new(query())), RestoreChange::DeleteQuery(id)];
 
     vec![
-        Command::UpdateInstances(vec![update]),
+        Command::UpdateInstances(vec![update.clone()]),
+        Command::UpdateInstances(vec![NodeUpdate { changes: vec![output_change()], ..update }]),
         Command::UpdateNodes(events.map(|event| NodeChange { node: name("n"), based_on: Revision(6), event }).into()),
         Command::RetireAgent { node: name("n"), expected: Revision(7) },
         Command::PutQuery { id, name: Some(name("q")), target, based_on: Revision(19) },
@@ -96,6 +107,10 @@ pub(crate) fn records() -> Vec<StateRecord> {
     let mut records = vec![StateRecord::CatalogNode(Arc::new(node)), StateRecord::Instance(Arc::new(stored))];
     records.extend(watch_keys.map(|key| StateRecord::Modified(key, Revision(14))));
     records.push(StateRecord::Query(Arc::new(query())));
+
+    let emptied = EmptiedService { service: service(), expired_node: Some(name("n")), modified: Revision(23) };
+    records.push(StateRecord::CheckOutputs(name("n"), changes()[0].key(), Arc::new(outputs())));
+    records.push(StateRecord::EmptiedService(Arc::new(emptied)));
     records
 }
 
@@ -111,7 +126,7 @@ fn node_results_match_their_golden_bytes() {
 fn the_size_of_a_change_bounds_its_encoding() {
     let header_bytes = encode(Kind::Commands, Schema::FIRST, &()).unwrap().len();
 
-    for change in changes() {
+    for change in changes().into_iter().chain([output_change()]) {
         let encoded = encode(Kind::Commands, Schema::FIRST, &change).unwrap();
         assert!(encoded.len() - header_bytes <= change.size(), "{change:?}");
     }

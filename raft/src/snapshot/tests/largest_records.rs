@@ -398,6 +398,8 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::RemovedBy(..)
         | StateRecord::BundleVersion(..)
         | StateRecord::CatalogNode(..)
+        | StateRecord::CheckOutputs(..)
+        | StateRecord::EmptiedService(..)
         | StateRecord::Query(..)
         | StateRecord::Flow(..) => 4 << 10,
         StateRecord::Instance(..) => 5 << 10,

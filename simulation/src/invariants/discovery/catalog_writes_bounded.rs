@@ -91,6 +91,10 @@ fn check_differences(shared: &RunContext, before: &State, update: &NodeUpdate) {
             find(key).is_none_or(|instance| instance.checks.iter().map(|check| &check.status).eq(statuses))
         }
         InstanceChange::Remove(key) => find(key).is_none(),
+        InstanceChange::SetOutputs(key, outputs) => {
+            let is_only_change = update.changes.iter().filter(|other| other.key() == *key).count() == 1;
+            is_only_change && before.catalog().check_outputs(&update.node, key) == Some(outputs)
+        }
     };
 
     if let Some(change) = update.changes.iter().find(is_redundant) {

@@ -1,6 +1,9 @@
 //! Tests of the catalog topics: the feature level gate, outages, retries and bounds.
 
-use carrack_authority::{catalog::EndpointHealth, id::Revision};
+use carrack_authority::{
+    catalog::{Endpoint, EndpointHealth},
+    id::Revision,
+};
 use futures::FutureExt;
 
 use super::*;
@@ -19,12 +22,12 @@ fn web() -> Name {
     service("web")
 }
 
-fn list(health: EndpointHealth) -> Vec<Endpoint> {
-    vec![Endpoint { address: ([192, 0, 2, 1], 8443).into(), health }]
+fn list(health: EndpointHealth) -> PublishedEndpoints {
+    vec![Endpoint { address: ([192, 0, 2, 1], 8443).into(), health }].into()
 }
 
-fn poll(watch: &mut CatalogWatch<Arc<[Endpoint]>>) -> Option<Result<Vec<Endpoint>, CatalogWatchError>> {
-    watch.next().now_or_never().map(|result| result.map(|endpoints| endpoints.to_vec()))
+fn poll(watch: &mut CatalogWatch<PublishedEndpoints>) -> Option<Result<PublishedEndpoints, CatalogWatchError>> {
+    watch.next().now_or_never()
 }
 
 fn requests(cache: &StateCache) -> Vec<TopicRequest> {
@@ -42,7 +45,7 @@ fn log_in(cache: &StateCache, token: u128) {
 }
 
 /// Returns a watch of `web` that has delivered one passing endpoint.
-fn established_watch() -> (Arc<StateCache>, CatalogWatch<Arc<[Endpoint]>>) {
+fn established_watch() -> (Arc<StateCache>, CatalogWatch<PublishedEndpoints>) {
     let cache = state_cache();
     cache.record_catalog_revision(HEARTBEAT);
     log_in(&cache, 1);
@@ -70,8 +73,8 @@ async fn subscription_waits_for_a_server_with_a_catalog() {
     assert_eq!(requests(&cache), [subscription(1)]);
     assert_eq!(poll(&mut watch), None);
 
-    cache.update_endpoints(&web(), Vec::new());
-    assert_eq!(poll(&mut watch), Some(Ok(Vec::new())));
+    cache.update_endpoints(&web(), PublishedEndpoints::default());
+    assert_eq!(poll(&mut watch), Some(Ok(PublishedEndpoints::default())));
 }
 
 #[tokio::test]
@@ -88,7 +91,7 @@ async fn list_survives_an_outage_and_a_restart_of_its_watcher() {
     cache.record_catalog_revision(HEARTBEAT);
     assert_eq!(requests(&cache), [TopicRequest::Subscribe(topic_of(1), Some(secret(1))), subscription(1)]);
 
-    cache.update_endpoints(&web(), Vec::new());
+    cache.update_endpoints(&web(), PublishedEndpoints::default());
     assert_eq!(poll(&mut watch), Some(Ok(list(EndpointHealth::Unconfirmed))));
 }
 
@@ -112,8 +115,8 @@ async fn failed_subscription_is_retried_after_a_heartbeat_or_a_new_login() {
 #[tokio::test]
 async fn empty_list_is_dropped_with_its_last_watch() {
     let (cache, mut watch) = established_watch();
-    cache.update_endpoints(&web(), Vec::new());
-    assert_eq!(poll(&mut watch), Some(Ok(Vec::new())));
+    cache.update_endpoints(&web(), PublishedEndpoints::default());
+    assert_eq!(poll(&mut watch), Some(Ok(PublishedEndpoints::default())));
 
     drop(cache.watch_endpoints(&web(), secret(1)).unwrap());
     assert_eq!(requests(&cache), []);

@@ -1,12 +1,9 @@
 //! The cached value of each service and prepared query, and the state of its subscription at the connected server.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
-    catalog::{Continuity, Endpoint, QueryTarget},
+    catalog::{Continuity, Endpoint, PublishedEndpoints, QueryTarget},
     spiffe::Name,
 };
 use tokio::{sync::watch, time::Instant};
@@ -24,7 +21,7 @@ pub(super) enum CachedValue {
     Pending,
     /// The subscription failed for this reason, before any value had arrived.
     Unavailable(String),
-    Endpoints(Arc<[Endpoint]>),
+    Endpoints(PublishedEndpoints),
     /// `None` means that the query does not exist.
     Query(Option<QueryTarget>),
 }
@@ -36,7 +33,7 @@ impl CachedValue {
 
     pub(super) fn endpoints(&self) -> &[Endpoint] {
         match self {
-            Self::Endpoints(endpoints) => endpoints,
+            Self::Endpoints(published) => &published.endpoints,
             Self::Pending | Self::Unavailable(_) | Self::Query(_) => &[],
         }
     }
@@ -44,7 +41,7 @@ impl CachedValue {
     fn is_empty(&self) -> bool {
         match self {
             Self::Pending | Self::Unavailable(_) => true,
-            Self::Endpoints(endpoints) => endpoints.is_empty(),
+            Self::Endpoints(published) => published.endpoints.is_empty(),
             Self::Query(target) => target.is_none(),
         }
     }

@@ -8,7 +8,7 @@ use std::{
 
 use carrack_authority::{
     access::acl::token::secret_digest,
-    catalog::{INSTANCES_PER_AGENT_MAX, is_usable_address},
+    catalog::{CheckOutputs, INSTANCES_PER_AGENT_MAX, is_usable_address},
     cluster::agent::Agent,
     id::{Digest, Revision},
     levels::CATALOG,
@@ -187,7 +187,10 @@ fn add_page(report: &mut InstanceReport, page: InstancePage) -> Result<(), Statu
     for reported in page.instances {
         let instance = decode_instance(&reported.instance).map_err(invalid)?;
         let secret = Uuid::from_slice(&reported.secret).ok().map(|secret| secret_digest(&secret));
-        if report.instances.insert(instance.definition.key(), ReportedInstance { instance, secret }).is_some() {
+        let outputs = CheckOutputs::new(&instance, |position, _| reported.outputs.get(position));
+
+        if report.instances.insert(instance.definition.key(), ReportedInstance { instance, secret, outputs }).is_some()
+        {
             return Err(invalid("the report has two instances with the same namespace and ID"));
         }
     }

@@ -102,9 +102,12 @@ pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
     let view = request.committed_view().await?;
     let node = request.name("node name")?;
 
-    // An agent that has left can still have instances in the catalog.
+    // An agent that has left can still have instances in the catalog, or expired ones that proxies keep using.
+    let catalog = view.state().catalog();
+    let has_addresses = catalog.node(&node).is_some() || catalog.emptied_by_expiry_of(&node).next().is_some();
+
     let agent_revision = view.state().cluster().agent(&node).map(|agent| agent.modified);
-    let expected = agent_revision.or_else(|| view.state().catalog().node(&node).map(|_| Revision::default()));
+    let expected = agent_revision.or(has_addresses.then(Revision::default));
     let expected = expected.ok_or_else(|| {
         HttpError::NotFound(format!(
             "no agent is named `{}`; run `carrack agent list` to see the known agents",

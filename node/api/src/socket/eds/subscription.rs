@@ -3,9 +3,9 @@
 //! A client keeps the resources that a response omits. Each response therefore carries only the list that changed, and
 //! the agent preserves a client's addresses by sending nothing.
 
-use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll};
+use std::{collections::BTreeMap, future::poll_fn, task::Poll};
 
-use carrack_authority::catalog::Endpoint;
+use carrack_authority::catalog::{Endpoint, PublishedEndpoints};
 use carrack_proto::{
     convert::envoy::pack_any,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse},
@@ -21,7 +21,7 @@ const LOAD_ASSIGNMENT: ResourceType =
 const NAME_ADVICE: &str = "set the cluster's eds_cluster_config.service_name to SERVICE or SERVICE@DATACENTER";
 
 /// The successive lists of one resource. The stream continues after an error.
-pub(super) type EndpointLists = RpcStream<Arc<[Endpoint]>>;
+pub(super) type EndpointLists = RpcStream<PublishedEndpoints>;
 
 struct ResourceWatch {
     lists: EndpointLists,
@@ -35,16 +35,16 @@ enum ClientList {
     Missing,
     /// The client has received every change.
     Current,
-    /// The list predates a reconnection or a failure. As in [`carrack_authority::catalog::next_endpoints`], only a list
-    /// with an instance replaces it, because an outage may have emptied the catalog.
+    /// The list predates a reconnection or a failure. As in [`carrack_authority::catalog::next_endpoints`], only a
+    /// withdrawal or a list with an instance replaces it, because an outage may have emptied the catalog.
     Retained,
 }
 
 impl ResourceWatch {
     /// Returns whether the client must receive the list.
-    fn record_list(&mut self, endpoints: &[Endpoint]) -> bool {
+    fn record_list(&mut self, list: &PublishedEndpoints) -> bool {
         self.is_failing = false;
-        if endpoints.is_empty() && self.client_list == ClientList::Retained {
+        if list.endpoints.is_empty() && !list.is_withdrawn && self.client_list == ClientList::Retained {
             return false;
         }
 
@@ -115,9 +115,9 @@ impl Subscription {
             let watch = self.watches.get_mut(&name).expect("a list has no watch");
 
             match list {
-                Ok(endpoints) => {
-                    if watch.record_list(&endpoints) {
-                        return Ok(self.respond(&name, &endpoints));
+                Ok(list) => {
+                    if watch.record_list(&list) {
+                        return Ok(self.respond(&name, &list.endpoints));
                     }
                 }
                 Err(error) => {
@@ -130,7 +130,7 @@ impl Subscription {
         }
     }
 
-    async fn next_list(&mut self) -> (String, Result<Arc<[Endpoint]>, Status>) {
+    async fn next_list(&mut self) -> (String, Result<PublishedEndpoints, Status>) {
         poll_fn(|context| {
             for (name, watch) in &mut self.watches {
                 if let Poll::Ready(Some(list)) = watch.lists.poll_next_unpin(context) {
@@ -166,7 +166,7 @@ mod tests {
         DiscoveryRequest { resource_names: names.iter().map(|name| (*name).into()).collect(), ..Default::default() }
     }
 
-    fn list(length: u16) -> Arc<[Endpoint]> {
+    fn list(length: u16) -> Vec<Endpoint> {
         let endpoint = |port| Endpoint { address: ([127, 0, 0, 1], port).into(), health: EndpointHealth::Passing };
         (1..=length).map(endpoint).collect()
     }
@@ -179,7 +179,9 @@ mod tests {
             "refused" => vec![None],
             _ => vec![Some(1)],
         };
-        let lists = lengths.into_iter().map(|length| length.map(list).ok_or_else(|| Status::permission_denied("")));
+        let lists = lengths
+            .into_iter()
+            .map(|length| length.map(|length| list(length).into()).ok_or_else(|| Status::permission_denied("")));
         stream::iter(lists).boxed()
     }
 
@@ -202,6 +204,14 @@ mod tests {
         let mut reconnected = Subscription::new(&first, open_watch).unwrap();
         expect_responses(&mut reconnected, &[("late", 2), ("late", 0)]);
         assert_eq!(reconnected.version, 9);
+    }
+
+    #[test]
+    fn a_withdrawal_empties_the_list_of_a_reconnected_client() {
+        let withdrawn = |_| stream::iter([Ok(PublishedEndpoints { is_withdrawn: true, ..Default::default() })]).boxed();
+        let first = DiscoveryRequest { version_info: "7".into(), ..request(&["web"]) };
+
+        expect_responses(&mut Subscription::new(&first, withdrawn).unwrap(), &[("web", 0)]);
     }
 
     #[test]

@@ -42,8 +42,15 @@ fn key(id: &str) -> InstanceKey {
     instance(id, Passing).definition.key()
 }
 
+fn outputs(instance: &Instance, text: &str) -> CheckOutputs {
+    let text = text.to_owned();
+    CheckOutputs::new(instance, |_, _| Some(&text))
+}
+
 fn report(instances: impl IntoIterator<Item = Instance>) -> InstanceReport {
-    let entry = |instance: Instance| (instance.definition.key(), ReportedInstance { instance, secret: None });
+    let entry = |instance: Instance| {
+        (instance.definition.key(), ReportedInstance { outputs: outputs(&instance, "refused"), instance, secret: None })
+    };
 
     InstanceReport {
         based_on: Revision(1),
@@ -135,4 +142,23 @@ fn short_turn_updates_the_least_recently_written_instance() {
 
     assert_eq!(diff.changes, [InstanceChange::SetStatuses(key("b"), vec![Critical])]);
     assert!(diff.is_incomplete);
+}
+
+#[test]
+fn outputs_follow_the_other_changes_and_are_written_only_if_they_differ() {
+    let stored = [instance("failed", Passing), instance("known", Critical), instance("warned", Warning)];
+    let report = report(["failed", "known", "warned", "forbidden"].map(|id| instance(id, Critical)));
+    let refused = outputs(&instance("known", Critical), "refused");
+    let with_outputs = |bytes_max| {
+        let mut diff = diff(stored.clone(), &report, usize::MAX);
+        diff.add_outputs(&report, |stored_key| (*stored_key != key("failed")).then_some(&refused), bytes_max);
+        diff
+    };
+
+    let statuses = ["failed", "warned"].map(|id| InstanceChange::SetStatuses(key(id), vec![Critical]));
+    let outputs = ["failed", "warned"].map(|id| InstanceChange::SetOutputs(key(id), refused.clone()));
+    assert_eq!(with_outputs(usize::MAX).changes, [statuses.clone(), outputs].concat());
+
+    let full_turn = with_outputs(statuses.iter().map(InstanceChange::size).sum());
+    assert_eq!((full_turn.changes, full_turn.is_incomplete), (statuses.into(), true));
 }
