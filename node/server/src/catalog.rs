@@ -6,6 +6,7 @@
 
 mod diff;
 mod flap_damping;
+mod ownership;
 mod problems;
 mod queue;
 mod registration_check;
@@ -29,9 +30,17 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 pub(crate) use self::problems::report_problem;
 use self::{
-    diff::Diff, flap_damping::FlapDamping, problems::Refusals, queue::UpdateQueue, registration_check::StateCheck,
+    diff::Diff,
+    flap_damping::FlapDamping,
+    ownership::{Ownership, check_ownership},
+    problems::Refusals,
+    queue::UpdateQueue,
+    registration_check::StateCheck,
 };
-pub use self::{problems::record_invalid_report, registration_check::InstanceRefusal, writer::write_instances};
+pub use self::{
+    ownership::ReportingProcess, problems::record_invalid_report, registration_check::InstanceRefusal,
+    writer::write_instances,
+};
 use crate::context::ServerContext;
 
 /// Timeout for catching up with the leader before a report is refused or found outdated.
@@ -95,6 +104,11 @@ pub enum ReportError {
     UnexpectedOutcome,
     #[error("cannot store the reported instances yet: {} agents are waiting on this server", queue::WAITING_MAX)]
     QueueFull,
+    #[error(
+        "the node's instances belong to the process at {0}, which has the same agent key; if this data directory is a \
+         copy, empty it and join under another name"
+    )]
+    HeldByOtherProcess(IpAddr),
 }
 
 impl ReportOutcome {
@@ -112,8 +126,18 @@ impl ReportOutcome {
 pub async fn compare_report(
     context: &ServerContext,
     agent: &Agent,
+    process: ReportingProcess,
     report: InstanceReport,
 ) -> Result<ComparedReport, ReportError> {
+    match check_ownership(context, agent, process, &report).await {
+        Ownership::Granted => {}
+        Ownership::HeldBy(owner) => return Err(ReportError::HeldByOtherProcess(owner)),
+        Ownership::Undecided => {
+            let outcome = ReportOutcome::incomplete(&context.replica.state().state, agent);
+            return Ok(ComparedReport { update: None, outcome });
+        }
+    }
+
     let compared = compare_with(context, &context.replica.state().state, agent, &report);
     if compared.outcome.node_revision == report.based_on && compared.outcome.refused.is_empty() {
         return Ok(compared);

@@ -11,7 +11,11 @@ mod revoked_leaves;
 mod stream;
 mod token_lookups;
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::http::StatusCode;
 use carrack_authority::{
@@ -208,6 +212,11 @@ pub(super) fn agent_process_id(metadata: &MetadataMap) -> u64 {
     hex.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or_default()
 }
 
+fn peer_address<T>(request: &Request<T>) -> Result<SocketAddr, Status> {
+    let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
+    address.ok_or_else(|| Status::internal("the connection has no peer address"))
+}
+
 /// Like [`identify_agent`], and protects the connection from eviction.
 pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContext) -> Result<Arc<Agent>, Status> {
     let agent = identify_agent(request, context)?;
@@ -339,6 +348,14 @@ impl AgentsService {
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("agent.leave"));
         trail.set_actor(Actor::Agent(node.clone()));
 
+        if self.context.agent_feed.agents.has_second_host(&agent.public_key) {
+            let refusal = Status::failed_precondition(
+                "another process uses this agent's key, and would be removed too; if this data directory is a copy, \
+                 delete it",
+            );
+            return audited_rpc::finish(&self.context, &trail, Err(refusal));
+        }
+
         if let Err(status) = self.log_out(&agent, request.get_ref(), &trail).await {
             log::warn!(%node, error = status.message(), "cannot log out a leaving agent; its tokens will expire");
         }
@@ -464,8 +481,7 @@ impl AgentsService {
         let reads = if pod.is_some() { reads.max(POD_AGENTS) } else { reads };
         self.record_level(&agent, reads).await;
 
-        let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
-        let address = address.ok_or_else(|| Status::internal("the connection has no peer address"))?;
+        let address = peer_address(&request)?;
         let key = agent.public_key;
         let agents = &self.context.agent_feed.agents;
         // Pod agents are not checked for clones, so that a tenant cannot fill the table of suspected clones.

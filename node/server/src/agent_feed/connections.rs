@@ -36,6 +36,8 @@ const CLONE_CONFIRMED_AFTER: Duration = Duration::from_secs(45);
 const CLONE_EVIDENCE_TTL: Duration = Duration::from_secs(45);
 /// Maximum time that a new stream waits for the other servers to report whether its agent is also connected to them.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The time for the agents to reconnect after a scan has found no leader. It covers the next scan and their backoff.
+const RECONNECTED_WITHIN: Duration = Duration::from_secs(45);
 /// Maximum number of agents in one message, and of tracked clones.
 pub(super) const ANNOUNCED_MAX: usize = 1000;
 
@@ -71,6 +73,7 @@ struct StreamOwner {
     /// The random ID of the agent's process, or 0 if the agent does not send one.
     process: u64,
     address: SocketAddr,
+    opened_at: Instant,
 }
 
 /// Evidence that two processes use the same agent key.
@@ -82,6 +85,8 @@ struct CloneRecord {
     /// The time at which another server last confirmed the cloned agent. The confirmation is not forwarded to other
     /// servers, because it would circulate for as long as an agent keeps switching servers.
     peer_confirmed_at: Option<Instant>,
+    /// The process that connected while the other one was already connected, or 0 if that is unknown.
+    newcomer: u64,
     is_reported: bool,
 }
 
@@ -89,8 +94,19 @@ struct CloneRecord {
 #[derive(Clone, Copy)]
 enum CloneEvidence {
     /// One of the two processes that share the agent's key has a stream to this server.
-    Observed,
+    Observed {
+        earlier: u64,
+        later: u64,
+    },
     Reported,
+}
+
+/// Another process that is connected with the key of a calling agent process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OtherProcess {
+    pub address: IpAddr,
+    /// Whether it was connected before the caller.
+    pub is_earlier: bool,
 }
 
 /// An agent whose key is used by two processes.
@@ -111,6 +127,8 @@ pub struct ConnectedAgents {
     /// The total number of topic subscriptions, excluding the trust bundle.
     topics: AtomicUsize,
     clones: Mutex<BTreeMap<Digest, CloneRecord>>,
+    /// The last time at which this server was found without a leader.
+    leaderless_at: Mutex<Option<Instant>>,
     announcements: Mutex<PendingAnnouncements>,
     /// Signals that there are agents to announce to the other servers.
     announcement_queued: Notify,
@@ -135,11 +153,16 @@ impl PendingAnnouncements {
 /// Announces this server's agents to the other servers, until `stopped` becomes true.
 pub async fn announce_agents(replica: Replica, agents: Arc<ConnectedAgents>, mut stopped: watch::Receiver<bool>) {
     let work = async {
+        *agents.leaderless_at.lock() = Some(Instant::now());
+
         let mut scan_at = Instant::now() + REANNOUNCE_INTERVAL;
         loop {
             tokio::select! {
                 () = agents.announcement_queued.notified() => {}
                 () = sleep_until(scan_at) => {
+                    if replica.reachable_leader().is_none() {
+                        *agents.leaderless_at.lock() = Some(Instant::now());
+                    }
                     agents.scan_for_clones();
                     scan_at = Instant::now() + REANNOUNCE_INTERVAL;
                 }
@@ -240,7 +263,7 @@ impl ConnectedAgents {
             is_elsewhere: false,
         });
 
-        let owner = StreamOwner { process, address };
+        let owner = StreamOwner { process, address, opened_at: Instant::now() };
         let other = agent.streams.iter().find(|other| other.differs(&owner)).copied();
         agent.streams.push(owner);
         agent.address = address;
@@ -252,7 +275,8 @@ impl ConnectedAgents {
 
         self.changed.notify_one();
         if let Some(other) = other {
-            self.record_clone(public_key, address.ip(), other.address.ip(), CloneEvidence::Observed);
+            let evidence = CloneEvidence::Observed { earlier: other.process, later: process };
+            self.record_clone(public_key, address.ip(), other.address.ip(), evidence);
         }
         if process != 0 {
             self.queue_announcement(public_key, false);
@@ -282,6 +306,58 @@ impl ConnectedAgents {
         self.clones.lock().get(public_key).is_some_and(CloneRecord::is_suspected)
     }
 
+    /// Returns whether two hosts use this key. A restart never looks like that, because it keeps its address.
+    pub fn has_second_host(&self, public_key: &Digest) -> bool {
+        let is_second_host = |record: &CloneRecord| record.is_suspected() && record.addresses.0 != record.addresses.1;
+        self.is_confirmed_clone(public_key) || self.clones.lock().get(public_key).is_some_and(is_second_host)
+    }
+
+    /// Returns whether two processes have used this key for longer than a restart takes.
+    pub(crate) fn is_confirmed_clone(&self, public_key: &Digest) -> bool {
+        self.clones.lock().get(public_key).is_some_and(CloneRecord::is_confirmed)
+    }
+
+    /// Returns how long a process has had its stream to this server.
+    pub(crate) fn stream_age(&self, public_key: &Digest, process: u64) -> Option<Duration> {
+        self.stream_of(public_key, process).map(|stream| stream.opened_at.elapsed())
+    }
+
+    /// Returns another process that is connected to any server with this key right now. Unlike [`Self::is_cloned`], it
+    /// ignores the predecessor of a restarted agent as soon as that stream has closed.
+    pub async fn find_other_process(&self, public_key: &Digest, process: u64) -> Option<OtherProcess> {
+        if !self.is_cloned(public_key) {
+            return None;
+        }
+
+        let own = self.stream_of(public_key, process)?;
+        let started_at = Instant::now();
+        self.scan_streams_of(public_key);
+        self.queue_announcement(*public_key, false);
+        self.wait_until_announced(public_key).await;
+
+        let record = *self.clones.lock().get(public_key)?;
+        let is_observed_again = record.observed.is_some_and(|(_, last)| last >= started_at);
+        // While a server has not responded, the earlier evidence still counts.
+        if !is_observed_again && !self.is_announcing(public_key) {
+            return None;
+        }
+        Some(OtherProcess { address: record.other_than(own.address.ip()), is_earlier: record.newcomer == process })
+    }
+
+    /// Returns whether another server may still report a process with this key.
+    pub(crate) fn is_announcing(&self, public_key: &Digest) -> bool {
+        self.announcements.lock().has(public_key)
+    }
+
+    /// Returns whether agents may still be reconnecting, because this server has just started or regained its leader.
+    pub(crate) fn is_after_outage(&self) -> bool {
+        self.leaderless_at.lock().is_some_and(|at| at.elapsed() < RECONNECTED_WITHIN)
+    }
+
+    fn stream_of(&self, public_key: &Digest, process: u64) -> Option<StreamOwner> {
+        self.by_key.lock().get(public_key)?.streams.iter().rfind(|stream| stream.process == process).copied()
+    }
+
     /// Returns the confirmed cloned agents.
     pub fn cloned_agents(&self) -> Vec<ClonedAgent> {
         let clones = self.clones.lock();
@@ -295,7 +371,7 @@ impl ConnectedAgents {
         let announced = async {
             loop {
                 let announcement_sent = self.announcement_sent.notified();
-                if !self.announcements.lock().has(public_key) {
+                if !self.is_announcing(public_key) {
                     return;
                 }
                 announcement_sent.await;
@@ -308,13 +384,9 @@ impl ConnectedAgents {
 
     /// Scans for cloned agents again, and queues another announcement of the known ones.
     fn scan_for_clones(&self) {
-        let agents: Vec<(Digest, Vec<StreamOwner>)> =
-            self.by_key.lock().iter().map(|(key, agent)| (*key, agent.streams.clone())).collect();
-        for (key, streams) in agents {
-            let Some((first, rest)) = streams.split_first() else { continue };
-            if let Some(other) = rest.iter().find(|stream| stream.differs(first)) {
-                self.record_clone(key, first.address.ip(), other.address.ip(), CloneEvidence::Observed);
-            }
+        let keys: Vec<Digest> = self.by_key.lock().keys().copied().collect();
+        for key in &keys {
+            self.scan_streams_of(key);
         }
 
         self.clones.lock().retain(|_, record| record.is_suspected());
@@ -323,6 +395,17 @@ impl ConnectedAgents {
             if self.by_key.lock().contains_key(&key) {
                 self.queue_announcement(key, false);
             }
+        }
+    }
+
+    /// Records a clone if two processes with this key have streams to this server.
+    fn scan_streams_of(&self, public_key: &Digest) {
+        let streams = self.by_key.lock().get(public_key).map(|agent| agent.streams.clone()).unwrap_or_default();
+        let Some(oldest) = streams.iter().min_by_key(|stream| stream.opened_at) else { return };
+
+        if let Some(other) = streams.iter().find(|stream| stream.differs(oldest)) {
+            let evidence = CloneEvidence::Observed { earlier: oldest.process, later: other.process };
+            self.record_clone(*public_key, oldest.address.ip(), other.address.ip(), evidence);
         }
     }
 
@@ -359,8 +442,16 @@ impl ConnectedAgents {
                 .lock()
                 .get(&key)
                 .and_then(|agent| agent.streams.iter().find(|stream| stream.process != remote.process).copied());
-            if let Some(own) = own {
-                self.record_clone(key, own.address.ip(), other, CloneEvidence::Observed);
+            let Some(own) = own else { continue };
+
+            let evidence = CloneEvidence::Observed { earlier: remote.process, later: own.process };
+            self.record_clone(key, own.address.ip(), other, evidence);
+
+            // The earlier process may have just moved to this server, so the other server knows the order.
+            if remote.newcomer != 0
+                && let Some(record) = self.clones.lock().get_mut(&key)
+            {
+                record.newcomer = remote.newcomer;
             }
         }
 
@@ -381,7 +472,7 @@ impl ConnectedAgents {
         }
 
         let addresses = (one.min(other), one.max(other));
-        let new = CloneRecord { addresses, observed: None, peer_confirmed_at: None, is_reported: false };
+        let new = CloneRecord { addresses, observed: None, peer_confirmed_at: None, newcomer: 0, is_reported: false };
         let record = clones.entry(public_key).or_insert(new);
         if !record.is_suspected() {
             *record = new;
@@ -389,8 +480,13 @@ impl ConnectedAgents {
 
         record.addresses = addresses;
         match evidence {
-            CloneEvidence::Observed => {
-                record.observed = Some((record.recent_observation().map_or(now, |(first, _)| first), now))
+            CloneEvidence::Observed { earlier, later } => {
+                record.observed = Some((record.recent_observation().map_or(now, |(first, _)| first), now));
+
+                // A copy stays the newcomer when the original reconnects or restarts.
+                if record.newcomer != earlier {
+                    record.newcomer = later;
+                }
             }
             CloneEvidence::Reported => record.peer_confirmed_at = Some(now),
         }
@@ -409,7 +505,11 @@ impl AgentRegistry for ConnectedAgents {
         let mut cloned = Vec::new();
         for remote in request.agents.into_iter().take(ANNOUNCED_MAX) {
             let (Some(key), Ok(address)) = (announced_key(&remote), remote.address.parse::<IpAddr>()) else { continue };
-            let process = StreamOwner { process: remote.process, address: SocketAddr::new(address, 0) };
+            let process = StreamOwner {
+                process: remote.process,
+                address: SocketAddr::new(address, 0),
+                opened_at: Instant::now(),
+            };
             let own = self.by_key.lock().get_mut(&key).and_then(|agent| {
                 let own = agent.streams.iter().find(|own| own.differs(&process)).copied();
                 // The agent already has the newest bundle from the other server. But while it has a stream here, it
@@ -420,8 +520,11 @@ impl AgentRegistry for ConnectedAgents {
             self.changed.notify_one();
 
             if let Some(own) = own {
-                cloned.push(announcement(&key, own, false, Some(address)));
-                self.record_clone(key, address, own.address.ip(), CloneEvidence::Observed);
+                let evidence = CloneEvidence::Observed { earlier: own.process, later: remote.process };
+                self.record_clone(key, address, own.address.ip(), evidence);
+
+                let newcomer = self.clones.lock().get(&key).map_or(0, |record| record.newcomer);
+                cloned.push(AgentHere { newcomer, ..announcement(&key, own, false, Some(address)) });
             }
             if let Ok(other) = remote.other.parse() {
                 self.record_clone(key, address, other, CloneEvidence::Reported);
@@ -476,6 +579,7 @@ fn announcement(public_key: &Digest, owner: StreamOwner, is_current: bool, other
         address: owner.address.ip().to_string(),
         is_current,
         other: other.map(|other| other.to_string()).unwrap_or_default(),
+        newcomer: 0,
     }
 }
 

@@ -18,8 +18,8 @@ use carrack_proto::{
     convert::catalog::{decode_instance, key_from_wire, key_to_wire},
 };
 use carrack_server::catalog::{
-    CATCH_UP_TIMEOUT, InstanceReport, ReportError, ReportOutcome, ReportedInstance, STORE_TIMEOUT, compare_report,
-    record_invalid_report, store_differences,
+    CATCH_UP_TIMEOUT, InstanceReport, ReportError, ReportOutcome, ReportedInstance, ReportingProcess, STORE_TIMEOUT,
+    compare_report, record_invalid_report, store_differences,
 };
 use futures::{Stream, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use uuid::Uuid;
 
 use super::{
-    AgentsService, authenticate_agent,
+    AgentsService, agent_process_id, authenticate_agent, peer_address,
     pod_restrictions::{pod_of, require_single_page},
     stream::wait_for_stop,
 };
@@ -59,14 +59,22 @@ impl AgentsService {
             return Err(Status::failed_precondition(no_catalog_message()));
         }
 
+        let id = if pod_of(&agent, &self.context)?.is_some() { 0 } else { agent_process_id(request.metadata()) };
+        let process = ReportingProcess { id, address: peer_address(&request)?.ip() };
+
         let mut stopped = self.context.stopped.clone();
         tokio::select! {
-            outcome = self.store_report(&agent, request.into_inner()) => Ok(Response::new(outcome_to_wire(&outcome?))),
+            outcome = self.store_report(&agent, process, request.into_inner()) => Ok(Response::new(outcome_to_wire(&outcome?))),
             () = wait_for_stop(&mut stopped) => Err(Status::unavailable("this server is shutting down")),
         }
     }
 
-    async fn store_report(&self, agent: &Agent, pages: Streaming<InstancePage>) -> Result<ReportOutcome, Status> {
+    async fn store_report(
+        &self,
+        agent: &Agent,
+        process: ReportingProcess,
+        pages: Streaming<InstancePage>,
+    ) -> Result<ReportOutcome, Status> {
         let read = timeout(READ_TIMEOUT, self.read_report(agent, pages)).await;
         let read =
             read.map_err(|_| Status::deadline_exceeded("the server did not receive the whole report in time"))?;
@@ -76,7 +84,7 @@ impl AgentsService {
             }
         })?;
 
-        let compared = compare_report(&self.context, agent, report).await.map_err(error_status)?;
+        let compared = compare_report(&self.context, agent, process, report).await.map_err(error_status)?;
         drop(permit);
 
         store_differences(&self.context, agent, compared).await.map_err(error_status)
@@ -221,7 +229,7 @@ fn invalid(reason: impl Display) -> Status {
 fn error_status(error: ReportError) -> Status {
     let code = match error {
         ReportError::Read(_) | ReportError::Propose(_) => Code::Unavailable,
-        ReportError::Rejected(_) => Code::FailedPrecondition,
+        ReportError::Rejected(_) | ReportError::HeldByOtherProcess(_) => Code::FailedPrecondition,
         ReportError::UnexpectedOutcome => Code::Internal,
         ReportError::QueueFull => Code::ResourceExhausted,
     };

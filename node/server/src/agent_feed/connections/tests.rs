@@ -181,3 +181,33 @@ async fn stream_waits_for_its_announcement_or_a_timeout() {
     agents.wait_until_announced(&KEY).await;
     assert_eq!(started_at.elapsed(), ANNOUNCE_TIMEOUT);
 }
+
+/// Returns whether `process` has another process that was connected before it, or `None` if it is alone.
+async fn has_earlier_process(servers: &ServerPair, agents: &ConnectedAgents, process: u64) -> Option<bool> {
+    let exchange = async { servers.exchange_announcements() };
+    let (other, ()) = tokio::join!(biased; agents.find_other_process(&KEY, process), exchange);
+    other.map(|other| other.is_earlier)
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_stays_the_later_process_when_the_original_restarts_or_moves() {
+    let servers = ServerPair::new();
+    let original = connect(&servers.one, 1, 5);
+    servers.exchange_announcements();
+    let _copy = connect(&servers.other, 2, 6);
+    servers.exchange_announcements();
+
+    assert_eq!(has_earlier_process(&servers, &servers.one, 5).await, Some(false));
+    assert_eq!(has_earlier_process(&servers, &servers.other, 6).await, Some(true));
+
+    drop(original);
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(has_earlier_process(&servers, &servers.other, 6).await, None);
+
+    let servers = ServerPair { one: Arc::default(), other: servers.other };
+    let _restarted = connect(&servers.one, 1, 7);
+    servers.exchange_announcements();
+
+    assert_eq!(has_earlier_process(&servers, &servers.one, 7).await, Some(false));
+    assert_eq!(has_earlier_process(&servers, &servers.other, 6).await, Some(true));
+}
