@@ -233,7 +233,12 @@ impl Command {
             | Self::AnnounceProgress { .. }
             | Self::AnnounceProxies(_)
             | Self::LimitPromotion(PromotionLimit::ConfirmServerCa { .. })
-            | Self::Party(PartyCommand::Report(_) | PartyCommand::Disconnect(_) | PartyCommand::ReportIssuers(_))
+            | Self::Party(
+                PartyCommand::Report(_)
+                | PartyCommand::Disconnect(_)
+                | PartyCommand::ReportIssuers(_)
+                | PartyCommand::RenameProgram { .. },
+            )
             | Self::Crl(_)
             | Self::AnnounceReader { .. }
             | Self::AnnounceRefreshHint { .. }

@@ -239,6 +239,8 @@ pub const OIDC_OPTIONS: FeatureLevel = SIXTH;
 pub const AUTH_METHOD_REPORTS: FeatureLevel = SIXTH;
 /// The catalog stores the output of failing checks, and the reason why a service has lost its last instance.
 pub const CATALOG_DETAILS: FeatureLevel = SIXTH;
+/// The slot and the ID of a program without an agent include the ID of its host, and a program can be renamed.
+pub const HOST_IDS: FeatureLevel = SIXTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -283,6 +285,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Party", "Everywhere", NAMESPACES),
     ("Party", "Foreign", FOREIGN_SOURCES),
     ("PartyCommand", "DismissGone", GONE_HOSTS),
+    ("PartyCommand", "RenameProgram", HOST_IDS),
     ("PartyCommand", "ReportIssuers", PARTY_DETAILS),
     ("Resource", "Audit", AUDIT),
     ("Resource", "Namespace", NAMESPACES),

@@ -20,6 +20,7 @@ pub use self::{
 use crate::{
     access::acl::AccessorId,
     id::{KeyId, NodeId, Revision, Serial},
+    revocation::crl::subscriber::SubscriberId,
     roots::root::ROOTS_MAX,
     time::Timestamp,
 };
@@ -161,6 +162,11 @@ pub enum PartyCommand {
     DismissGone(Vec<GoneParty>),
     /// Records the [`PartyDetails::presented_issuers`] that the proposing server has received.
     ReportIssuers(Vec<(PartyId, BTreeSet<KeyId>)>),
+    /// Moves a program's party and CRL subscriber to another ID of the same service, unless that ID is in use.
+    RenameProgram {
+        from: SubscriberId,
+        to: SubscriberId,
+    },
 }
 
 /// A kind of trust of which only the latest removal is recorded. A party that has received it has the earlier ones too.

@@ -169,6 +169,7 @@ command_kinds! {
     Command::Party(PartyCommand::Dismiss(..)),
     Command::Party(PartyCommand::DismissGone(..)),
     Command::Party(PartyCommand::ReportIssuers(..)),
+    Command::Party(PartyCommand::RenameProgram { .. }),
     Command::UpdateInstances(..),
     Command::UpdateNodes(..),
     Command::RetireAgent { .. },

@@ -7,6 +7,7 @@ pub mod address_warnings;
 pub mod ca_config;
 pub mod ca_status;
 pub mod catalog;
+pub mod client_hosts;
 pub mod compromise;
 pub mod crl;
 mod error;

@@ -255,7 +255,7 @@ impl CliError {
     /// Returns whether the server has refused a request because its release lacks a field of the body. The server does
     /// not repeat every field name, so the caller must know which field is new.
     pub(crate) fn is_unknown_field(&self) -> bool {
-        matches!(self, Self::Refused { status: 400, text, .. } if text.contains("the body has the unknown field"))
+        matches!(self, Self::Refused { status: 400, text, .. } if text.contains("has the unknown field"))
     }
 
     /// Returns the exit code: 2 for a usage error, 3 if the datacenter has problems, 0 if the object to delete did not

@@ -59,7 +59,7 @@ impl Parties {
         self.key_removals.get(key).copied().unwrap_or_default()
     }
 
-    pub(crate) fn programs_with_prefix(&self, prefix: String) -> impl Iterator<Item = &PartyRecord> {
+    pub fn programs_with_prefix(&self, prefix: String) -> impl Iterator<Item = &PartyRecord> {
         let later = self.by_id.range(PartyId::Program(SubscriberId(prefix.as_str().into()))..);
         let matching = later.take_while(move |(id, _)| matches!(id, PartyId::Program(id) if id.0.starts_with(&prefix)));
         matching.map(|(_, party)| party.as_ref())

@@ -3,8 +3,9 @@
 use crate::{
     id::{NodeId, Revision},
     outcome::{Outcome, Rejection},
+    revocation::crl::subscriber::SubscriberId,
     roots::party::{GONE_PROGRAM_LEAVES_MAX, GoneParty, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, State, check, revocation::crl_subscribers::check_subscriber_id},
 };
 
 impl State {
@@ -58,8 +59,34 @@ impl State {
                     self.roots.record_presented_issuers(change, id, issuers);
                 }
             }
+            PartyCommand::RenameProgram { from, to } => self.rename_program(change, from, to)?,
         }
         Ok(Outcome::Done)
+    }
+
+    /// Returns whether a program without an agent is recorded as a party or as a CRL subscriber.
+    pub fn has_program(&self, id: &SubscriberId) -> bool {
+        self.roots.parties().find(&PartyId::Program(id.clone())).is_some()
+            || self.revocation.crls().subscribers().find(id).is_some()
+    }
+
+    fn rename_program(
+        &mut self,
+        change: &mut ApplyContext,
+        from: &SubscriberId,
+        to: &SubscriberId,
+    ) -> Result<(), Rejection> {
+        check_subscriber_id(to)?;
+        if from.service().is_none() || from.service() != to.service() {
+            return Err(check::invalid("the new ID of a program", "both IDs must belong to the same service"));
+        }
+
+        // The program's two reports can request the same change.
+        if !self.has_program(to) {
+            self.roots.rename_party(change, &PartyId::Program(from.clone()), PartyId::Program(to.clone()));
+            self.revocation.rename_crl_subscriber(change, from, to);
+        }
+        Ok(())
     }
 
     /// Fails if the party is connected, which proves that its host exists.

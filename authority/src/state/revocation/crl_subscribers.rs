@@ -59,6 +59,19 @@ impl RevocationState {
         change.touch(WatchKey::CrlSubscribers);
     }
 
+    pub(in crate::state) fn rename_crl_subscriber(
+        &mut self,
+        change: &mut ApplyContext,
+        from: &SubscriberId,
+        to: &SubscriberId,
+    ) {
+        let token = self.crls.subscribers.token_of(from).copied();
+
+        if let Some(subscriber) = self.crls.subscribers.remove(from) {
+            self.put_crl_subscriber(change, Subscriber { id: to.clone(), ..subscriber }, token);
+        }
+    }
+
     pub(in crate::state) fn remove_crl_subscriber(
         &mut self,
         change: &mut ApplyContext,

@@ -189,6 +189,14 @@ impl RootsState {
         }
     }
 
+    pub(in crate::state) fn rename_party(&mut self, change: &mut ApplyContext, from: &PartyId, to: PartyId) {
+        let details = self.parties.details.get(from).cloned().unwrap_or_default();
+        let Some(party) = self.parties.remove(from) else { return };
+
+        self.put_party(change, PartyRecord { id: to.clone(), ..PartyRecord::clone(&party) });
+        self.parties.update_details(&to, |renamed| renamed.clone_from(&details));
+    }
+
     pub(in crate::state) fn remove_party(&mut self, change: &mut ApplyContext, id: &PartyId) {
         if self.parties.remove(id).is_some() {
             change.touch(WatchKey::Acknowledgements);

@@ -87,14 +87,23 @@ impl Chooser<'_> {
         let gone = |id| GoneParty { id, leaves: leaves.clone() };
         let with_issuers = |id| (id, state.issuance().issuers().map(|issuer| issuer.id).collect());
 
-        let variant_count = if state.cluster().supports(GONE_HOSTS) { 5 } else { 3 };
+        let variant_count = if state.cluster().supports(GONE_HOSTS) { 6 } else { 3 };
         Command::Party(match self.below(variant_count) {
             0 => PartyCommand::Report(ids.into_iter().map(report).collect()),
             1 => PartyCommand::Disconnect(ids.into_iter().map(disconnect).collect()),
             2 => PartyCommand::Dismiss(ids),
             3 => PartyCommand::DismissGone(ids.into_iter().map(gone).collect()),
-            _ => PartyCommand::ReportIssuers(ids.into_iter().map(with_issuers).collect()),
+            4 => PartyCommand::ReportIssuers(ids.into_iter().map(with_issuers).collect()),
+            _ => PartyCommand::RenameProgram { from: self.program_id(state), to: self.program_id(state) },
         })
+    }
+
+    /// Returns the ID of a recorded program, or a new one.
+    fn program_id(&mut self, state: &State) -> SubscriberId {
+        match self.pick(state.roots().parties().all()) {
+            Some(party) if let PartyId::Program(id) = &party.id => id.clone(),
+            _ => SubscriberId::for_service(&name(self.of(&["web", "web", "db"])), "renamed"),
+        }
     }
 
     pub(super) fn acknowledgement(&mut self, state: &State) -> Command {

@@ -18,6 +18,22 @@ pub struct SignRequest {
     /// The certificate's lifetime. A longer value than `LeafCertTTL` is capped. Default: `LeafCertTTL`.
     #[serde(rename = "TTL")]
     pub ttl: GoDuration,
+    /// Distinguishes hosts that use the same `Slot`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<ClientHost>,
+}
+
+/// The host of a program without an agent. From feature level 6, the server appends its ID to the request's slot or
+/// name, and transfers the records that the program had under its previous slot or name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ClientHost {
+    /// Required. 12 lowercase hexadecimal digits.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// The serial number of the certificate that the program already had. It may have been requested with another ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous_serial_number: Option<String>,
 }
 
 /// Halts or resumes certificate issuance.

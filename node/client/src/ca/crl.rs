@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ClientHost;
 /// Maximum number of serial numbers in one request for a [`CrlEnforcement`].
 pub const ENFORCEMENT_SERIALS_MAX: usize = 64;
 
@@ -52,6 +53,9 @@ pub struct CrlSubscriptionRequest {
     pub acknowledged: u64,
     /// Required. The expiry of the verifier's own certificate, at which the subscription ends.
     pub expires_at: String,
+    /// Distinguishes hosts that use the same `Name`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<ClientHost>,
 }
 
 /// The confirmation of a CRL subscription.

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ClientHost;
 use crate::value::GoDuration;
 
 /// The parties of one kind that have not caught up with a change of trust.
@@ -104,4 +105,7 @@ pub struct ProgramReportRequest {
     pub presented_issuers: Vec<String>,
     /// The expiry of the program's certificate, in RFC 3339 format.
     pub expires_at: String,
+    /// Distinguishes hosts that use the same `Name`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<ClientHost>,
 }

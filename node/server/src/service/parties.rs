@@ -22,7 +22,11 @@ use carrack_authority::{
 use carrack_base::crl_subscriptions::escape_name;
 use carrack_client::ca::{PartyDismissalRequest, PartyDismissalResponse, ProgramReportRequest};
 
-use super::{ServiceError, Session, compromise::exposure::key_id};
+use super::{
+    ServiceError, Session,
+    client_hosts::{complete_program_id, identify_program},
+    compromise::exposure::key_id,
+};
 use crate::{agent_feed::party_reports, context::ServerContext};
 
 /// Maximum number of parties that the response to a dismissal names.
@@ -31,7 +35,7 @@ const LISTED_MAX: usize = 1000;
 const SEARCHED_MAX: usize = 256;
 
 /// Accepts the report of a program of `service`, whose certificate expires at `expires_at`.
-pub fn report_program(
+pub async fn report_program(
     server: &ServerContext,
     state: &State,
     service: &Name,
@@ -57,7 +61,7 @@ pub fn report_program(
         return Err(ServiceError::Invalid(format!("PresentedIssuerIDs has more than {REPORTED_ISSUERS_MAX} entries")));
     }
 
-    let id = PartyId::Program(SubscriberId::for_service(service, &request.name));
+    let id = PartyId::Program(identify_program(server, service, &request.name, request.host.as_ref()).await?);
     let expires_at = limit_expiry(state, &id, expires_at, server.now());
     let report = PartyReport { id, trust: Arc::new(trust), expires_at, token };
 
@@ -249,7 +253,12 @@ fn find_host(state: &State, text: &str) -> Result<PartyId, ServiceError> {
 
 fn find_party(state: &State, text: &str) -> Result<PartyId, ServiceError> {
     let redacted = Redacted::new(text);
-    let id = text.parse().map_err(|error| ServiceError::Invalid(format!("`{redacted}` is not a party ID: {error}")))?;
+    let parsed =
+        text.parse().map_err(|error| ServiceError::Invalid(format!("`{redacted}` is not a party ID: {error}")));
+    let id = match parsed? {
+        PartyId::Program(program) => PartyId::Program(complete_program_id(state, program)?),
+        other => other,
+    };
 
     match &id {
         PartyId::Server(_) => Err(ServiceError::Invalid(

@@ -4,6 +4,7 @@
 pub(crate) mod crl_feed;
 mod csr_file;
 pub(crate) mod enforcement;
+mod host;
 pub mod inspect;
 pub mod records;
 pub mod renewal;
@@ -15,6 +16,7 @@ use std::{
 };
 
 use carrack_authority::{
+    id::Serial,
     issuance::SLOT_BYTES_MAX,
     key::KeyKind,
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
@@ -38,8 +40,7 @@ use carrack_base::{
     },
 };
 use carrack_client::{
-    Response,
-    ca::{SignRequest, SignedCertificate},
+    ca::{ClientHost, SignRequest, SignedCertificate},
     endpoints::{LIST_ROOTS, LOG_OUT, READ_AGENT_SELF, SIGN_CSR},
 };
 use clap::{Args, Subcommand};
@@ -50,6 +51,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::{
     csr_file::{extract_csr, lacks_uri, omitted_key_usages},
+    host::{describe_host, host_name},
     records::{LeafListArgs, LeafRevokeArgs},
     renewal::RenewalArgs,
 };
@@ -131,7 +133,7 @@ pub struct SignArgs {
 #[derive(Clone, Debug, Args)]
 pub struct RequestArgs {
     /// Name that distinguishes this certificate from others requested with the same token. A new certificate supersedes
-    /// the previous one in the same slot; default for `leaf get`: the host name and output directory
+    /// the previous one in the same slot; default for `leaf get`: the host and the output directory
     #[arg(long, value_name = "NAME")]
     pub slot: Option<String>,
     /// Lifetime of the certificate; at most the service's limit, which is LeafCertTTL by default
@@ -205,9 +207,20 @@ impl LeafGetArgs {
 
     /// Returns the key type of the service's certificate in the output directory, if there is a readable one.
     fn existing_key_kind(&self) -> Option<KeyKind> {
-        let path = Some(self.out.join(leaf_file(self.service.unresolved()))).filter(|path| path.is_file())?;
-        let chain = pem::decode_certificates(&files::text(&path).ok()?).ok()?;
-        Some(CertificateFacts::read(chain.first()?.as_bytes()).ok()?.public_key.kind)
+        Some(read_leaf(&self.leaf_path())?.public_key.kind)
+    }
+
+    fn leaf_path(&self) -> PathBuf {
+        self.out.join(leaf_file(self.service.unresolved()))
+    }
+
+    /// Describes this host, and the certificate that the output directory has now.
+    async fn host(&self) -> Result<ClientHost, CliError> {
+        let read_serial =
+            |path: &Path| -> std::io::Result<Option<Serial>> { Ok(read_leaf(path).map(|leaf| leaf.serial)) };
+        let previous_leaf = file_worker::run(&self.leaf_path(), read_serial).await.map_err(files_error)?;
+
+        Ok(describe_host(self.request.slot.as_deref(), previous_leaf))
     }
 
     /// Generates a key and requests a certificate for it. Returns the key, the server's response, and the leaf with its
@@ -220,14 +233,23 @@ impl LeafGetArgs {
         let key = AwsLcKeyFactory.generate(self.key)?;
         let csr = Csr::new(&key, identity)?;
 
-        let slot = match self.request.slot.clone() {
-            Some(slot) => Some(slot),
-            None => file_worker::run(&self.out, |directory| Ok(default_slot(directory))).await.map_err(files_error)?,
-        };
-        let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
+        let mut request = self.request.to_request(&csr.pem);
+        if request.slot.is_none() {
+            let slot = file_worker::run(&self.out, |directory| Ok(default_slot(directory)));
+            request.slot = slot.await.map_err(files_error)?;
+            request.host = Some(self.host().await?);
+        }
 
         // The identity is already resolved, and a qualified name may be outside the selected namespace.
-        let signed = request.sign(&csr.pem, &client.unscoped()).await?.value;
+        let client = client.unscoped();
+        let signed = match client.send(SIGN_CSR.with_body(&request)).await {
+            // A server of release 0.5.0 knows no host IDs.
+            Err(error) if error.is_unknown_field() => {
+                client.send(SIGN_CSR.with_body(&SignRequest { host: None, ..request })).await?.value
+            }
+            response => response?.value,
+        };
+
         let full_chain = csr.check(&signed, identity)?;
         Ok((key, signed, full_chain))
     }
@@ -277,6 +299,16 @@ impl LeafGetArgs {
     }
 }
 
+/// Returns `None` if the file is missing or damaged.
+fn read_leaf(path: &Path) -> Option<CertificateFacts> {
+    if !path.is_file() {
+        return None;
+    }
+
+    let chain = pem::decode_certificates(&files::text(path).ok()?).ok()?;
+    CertificateFacts::read(chain.first()?.as_bytes()).ok()
+}
+
 fn files_error(error: impl std::error::Error + Send + Sync + 'static) -> CliError {
     CliError::Setup { what: "the certificate files", source: error.into() }
 }
@@ -315,8 +347,7 @@ async fn fetch_trust_domain_and_datacenter(
 /// root rotation does not wait for an overwritten certificate.
 fn default_slot(directory: &Path) -> Option<String> {
     let directory = std::fs::canonicalize(directory).or_else(|_| std::path::absolute(directory)).ok()?;
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let location = format!("{host}:{}", directory.display());
+    let location = format!("{}:{}", host_name(), directory.display());
 
     let is_short = location.len() <= SLOT_BYTES_MAX && location.bytes().all(|byte| byte.is_ascii_graphic());
     Some(if is_short { location } else { format!("{:x}", Sha256::digest(location))[..32].to_owned() })
@@ -341,9 +372,8 @@ impl RequestArgs {
         }
     }
 
-    async fn sign(&self, csr: &str, client: &Client) -> Result<Response<SignedCertificate>, CliError> {
-        let body = SignRequest { csr: Some(csr.into()), slot: self.slot.clone(), ttl: self.ttl.as_ref().into() };
-        client.send(SIGN_CSR.with_body(&body)).await
+    fn to_request(&self, csr: &str) -> SignRequest {
+        SignRequest { csr: Some(csr.into()), slot: self.slot.clone(), ttl: self.ttl.as_ref().into(), host: None }
     }
 }
 
@@ -354,7 +384,7 @@ impl SignArgs {
         let csr =
             extract_csr(&csr).map_err(|error| CliError::Certificate { what: source(), reason: error.to_string() })?;
 
-        let response = self.request.sign(&csr, client).await;
+        let response = client.send(SIGN_CSR.with_body(&self.request.to_request(&csr))).await;
         if matches!(response, Err(CliError::Refused { status: 400, .. }))
             && lacks_uri(&csr)
             && output.format() == Format::Table

@@ -7,6 +7,7 @@ use carrack_authority::{
     access::acl::AccessorId,
     id::{KeyId, Revision, Serial},
     issuance::issuer::IssuerReference,
+    revocation::crl::subscriber::SubscriberId,
     roots::party::{GoneParty, KeyRemoval, PartyCommand, PartyDetails, PartyId, RemovedTrust},
     state::StateRecord,
     time::Timestamp,
@@ -19,7 +20,7 @@ fn agent() -> PartyId {
     PartyId::Agent(name("host"))
 }
 
-pub(super) fn commands() -> [Command; 3] {
+pub(super) fn commands() -> [Command; 4] {
     let gone = GoneParty { id: agent(), leaves: vec![Serial([1; 20])] };
     let issuer = IssuerReference {
         id: KeyId([3; 20]),
@@ -33,6 +34,7 @@ pub(super) fn commands() -> [Command; 3] {
         Command::Party(PartyCommand::DismissGone(vec![gone])),
         Command::Party(PartyCommand::ReportIssuers(vec![(agent(), [KeyId([2; 20])].into())])),
         Command::ForceIssuerWithdrawal(issuer),
+        Command::Party(PartyCommand::RenameProgram { from: SubscriberId("a".into()), to: SubscriberId("b".into()) }),
     ]
 }
 

@@ -24,6 +24,7 @@ use carrack_client::{
     },
     value::Text,
 };
+use carrack_server::service::client_hosts;
 use carrack_server::service::{Session, crl};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::{Instant, sleep};
@@ -103,8 +104,8 @@ pub(crate) async fn subscribe(request: RequestContext, body: CrlSubscriptionRequ
     let view = request.committed_view().await?;
     view.state().access().check_namespace(service.namespace())?;
 
-    let subscriber =
-        Subscriber::new(SubscriberId::for_service(service, &body.name), Revision(body.acknowledged), expires_at);
+    let id = client_hosts::identify_program(request.server(), service, &body.name, body.host.as_ref()).await?;
+    let subscriber = Subscriber::new(id, Revision(body.acknowledged), expires_at);
     let session: &dyn Session = &request;
     let commit = |command| async { Ok(session.propose(command).await?.index) };
     let revision = crl::subscribe(session.server(), subscriber, program_token(&view), commit).await?;
@@ -132,7 +133,9 @@ pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
     let id = request.parameters.text("id").ok_or_else(|| {
         HttpError::BadRequest("the query parameter `id` is missing: `carrack ca crl-subscribers` shows the IDs".into())
     })?;
-    request.propose(Command::Crl(CrlCommand::Unsubscribe(SubscriberId(id.into())))).await?;
+    let id = client_hosts::complete_program_id(request.local_view()?.state(), SubscriberId(id.into()))?;
+
+    request.propose(Command::Crl(CrlCommand::Unsubscribe(id))).await?;
     request.respond_true()
 }
 

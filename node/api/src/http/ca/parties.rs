@@ -24,6 +24,7 @@ pub(crate) async fn report_program(request: RequestContext, body: ProgramReportR
         &body,
         expires_at,
         program_token(&view),
-    )?;
+    )
+    .await?;
     request.respond_true()
 }

@@ -11,7 +11,10 @@ use carrack_client::ca::{HaltRequest, SignRequest, SignedCertificate};
 use carrack_server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
-use carrack_server::{context::ServerContext, service::switchover};
+use carrack_server::{
+    context::ServerContext,
+    service::{client_hosts::Host, switchover},
+};
 
 use super::roots::bundle_pem;
 use crate::http::{
@@ -31,17 +34,28 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
     let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
     let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
 
-    let token = request.local_view()?.token()?.clone();
+    let view = request.local_view()?;
+    // Without a slot, the public key already distinguishes the hosts.
+    let slot_on_host = body.slot.as_deref().zip(Host::parse(view.state(), body.host.as_ref())?);
+    let slot = match &slot_on_host {
+        Some((requested, host)) => Some(host.slot(requested)),
+        None => body.slot.clone(),
+    };
+
+    let token = view.token()?.clone();
     let holder = HolderId::Login(token.accessor);
     let issue_request = IssueRequest {
         subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token),
         holder,
-        slot: body.slot,
+        slot,
         ttl: body.ttl.non_zero(),
         dns_names: DnsNameSelection::All,
     };
     let issued = request.api_state.context.issuance.service.issue(issue_request).await.map_err(map_issue_error)?;
+    if let Some((requested, host)) = &slot_on_host {
+        host.release_previous_leaf(request.server(), requested, &issued.issuance).await;
+    }
 
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
     let applied = request.api_state.context.replica.state();

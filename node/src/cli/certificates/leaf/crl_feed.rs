@@ -14,7 +14,7 @@ use carrack_base::{
     leaf_files::LeafFileWriter,
 };
 use carrack_client::{
-    ca::{CrlChanges, CrlEntry, CrlSubscriptionRequest},
+    ca::{ClientHost, CrlChanges, CrlEntry, CrlSubscriptionRequest},
     endpoints::{READ_CRL_CHANGES, SUBSCRIBE_TO_CRLS},
 };
 use carrack_ports::error_chain::format_chain;
@@ -22,7 +22,7 @@ use carrack_server::service::compromise::exposure::key_id;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 
-use super::{LeafGetArgs, trust_report::name_with_host};
+use super::{LeafGetArgs, host::name_with_host};
 use crate::cli::{
     client::{BLOCKING_WAIT, Client},
     error::CliError,
@@ -31,9 +31,9 @@ use crate::cli::{
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 
 /// Supplies `writer` with CRLs until the future is dropped.
-pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) {
+pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, host: &ClientHost, client: &Client) {
     let reports = writer.crls.report(&writer.problems, |report| async {
-        send_report(report, arguments, client).await.map_err(|error| match error {
+        send_report(report, arguments, host, client).await.map_err(|error| match error {
             CliError::Refused { status: 400..429, .. } => ReportError::Refused(format_chain(&error)),
             _ => ReportError::Unavailable(format_chain(&error)),
         })
@@ -41,16 +41,31 @@ pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client
     tokio::join!(reports, watch(&writer.crls, client));
 }
 
-async fn send_report(report: SubscriberReport, arguments: &LeafGetArgs, client: &Client) -> Result<Revision, CliError> {
+async fn send_report(
+    report: SubscriberReport,
+    arguments: &LeafGetArgs,
+    host: &ClientHost,
+    client: &Client,
+) -> Result<Revision, CliError> {
     let body = CrlSubscriptionRequest {
         name: name_with_host(&report.name),
         acknowledged: report.acknowledged.0,
         expires_at: report.expires_at.to_string(),
+        host: Some(host.clone()),
     };
 
     let service = arguments.service.resolve(client).await?;
-    let request = SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local());
-    Ok(Revision(client.in_namespace(service.namespace()).send(request).await?.revision))
+    let client = client.in_namespace(service.namespace());
+
+    let response = match client.send(SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local())).await {
+        // A server of release 0.5.0 knows no host IDs.
+        Err(error) if error.is_unknown_field() => {
+            let body = CrlSubscriptionRequest { host: None, ..body };
+            client.send(SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local())).await?
+        }
+        response => response?,
+    };
+    Ok(Revision(response.revision))
 }
 
 async fn watch(crls: &CrlSubscriptions, client: &Client) {

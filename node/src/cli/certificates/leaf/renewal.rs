@@ -109,11 +109,14 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
         known_hash: None,
     };
 
+    // The reports name the certificate from before this process, which leads to the program's previous ID.
+    let host = arguments.host().await?;
+
     let mut terminate = signal(SignalKind::terminate()).map_err(setup_error)?;
     tokio::select! {
         error = writer.run(&mut feed) => return Err(convert_renewal_error(error)),
-        () = crl_feed::run(&writer, arguments, client), if renewal.crl => {}
-        () = trust_report::run(&writer, arguments, client) => {}
+        () = crl_feed::run(&writer, arguments, &host, client), if renewal.crl => {}
+        () = trust_report::run(&writer, arguments, &host, client) => {}
         result = tokio::signal::ctrl_c() => result.map_err(setup_error)?,
         _ = terminate.recv() => {}
     }

@@ -4,23 +4,26 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{id::KeyId, roots::party::REPORT_INTERVAL};
 use carrack_base::{crl_subscriptions::escape_name, leaf_files::LeafFileWriter};
-use carrack_client::{ca::ProgramReportRequest, endpoints::REPORT_PROGRAM};
+use carrack_client::{
+    ca::{ClientHost, ProgramReportRequest},
+    endpoints::REPORT_PROGRAM,
+};
 use carrack_ports::error_chain::format_chain;
 use tokio::time::timeout;
 
-use super::{LeafGetArgs, files_error};
+use super::{LeafGetArgs, files_error, host::name_with_host};
 use crate::cli::{client::Client, error::CliError};
 
 /// Interval between reports while the servers refuse them, for example below feature level 5.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reports after each change and at a fixed interval, until the future is dropped.
-pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) {
+pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, host: &ClientHost, client: &Client) {
     let mut was_refused = false;
 
     loop {
         let change = writer.programs.next_change();
-        let error = send_report(writer, arguments, client).await.err();
+        let error = send_report(writer, arguments, host, client).await.err();
 
         // The renewal loop already logs that the server is unreachable.
         let refusal = error.filter(|error| matches!(error, CliError::Refused { status: 400..429 | 501, .. }));
@@ -35,7 +38,12 @@ pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client
     }
 }
 
-async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) -> Result<(), CliError> {
+async fn send_report(
+    writer: &LeafFileWriter,
+    arguments: &LeafGetArgs,
+    host: &ClientHost,
+    client: &Client,
+) -> Result<(), CliError> {
     // The servers' record from the previous run is more reliable than the files, because its last hook may have failed.
     if writer.programs.awaits_first_reload() {
         return Ok(());
@@ -54,6 +62,7 @@ async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &
         presented_roots: format_ids(&trust.presented),
         presented_issuers: format_ids(&writer.programs.presented_issuers()),
         expires_at: expires_at.to_string(),
+        host: Some(host.clone()),
     };
 
     let service = arguments.service.resolve(client).await?;
@@ -62,14 +71,9 @@ async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &
     match client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await {
         // A server of release 0.5.0 tracks only the roots.
         Err(error) if error.is_unknown_field() => {
-            let body = ProgramReportRequest { presented_issuers: Vec::new(), ..body };
+            let body = ProgramReportRequest { presented_issuers: Vec::new(), host: None, ..body };
             client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await.map(drop)
         }
         result => result.map(drop),
     }
-}
-
-/// Makes the escaped name of a program unique among the hosts of its service.
-pub(super) fn name_with_host(name: &str) -> String {
-    format!("{}/{name}", escape_name(&rustix::system::uname().nodename().to_string_lossy()))
 }
