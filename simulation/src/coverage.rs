@@ -279,6 +279,12 @@ coverage_points! {
     CatalogCommandFull = "a catalog command reached its size limit",
     /// An agent caused catalog commands at the highest permitted rate.
     CatalogRateReached = "an agent's reports reached their rate limit",
+    /// The proxies' lists stayed correct while a copy of an agent ran and tried to leave.
+    CloneSurvived = "the catalog survived a cloned agent",
+    /// A proxy tried an address whose host dropped every packet.
+    DeadAddressTried = "a proxy tried a host that drops packets",
+    /// The proxies dropped the last address of a service after the removal of its disconnected agent.
+    AddressesWithdrawn = "proxies dropped the addresses of a removed agent",
     /// A server refused a pod agent's `LogIn` or `LogInPod`.
     PodAgentLoginRefused = "a pod agent was refused another identity",
     /// A pod agent removed itself while the API server still reported its pod as running.

@@ -59,6 +59,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
+use tonic::Code;
 
 use super::listeners::{ListenError, accept, bind, bind_optional};
 
@@ -460,6 +461,11 @@ impl Agent {
 
         let left = match self.api_state.link.leave(&secrets).await {
             Ok(()) => self.directory.delete_identity().map_err(|error| format_chain(&error)),
+            // A removal would also disconnect the other process with this key.
+            Err(status) if status.code() == Code::Aborted => {
+                log::warn!(error = status.message(), "this agent has not left its datacenter");
+                return;
+            }
             Err(status) => Err(failure_reason(&status)),
         };
         if let Err(error) = left {

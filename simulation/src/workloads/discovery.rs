@@ -4,6 +4,7 @@
 //! The proxies use the agents' sockets, but run on the operator's host. A crash stops every task of a simulated host,
 //! and a proxy must outlive its agent. All instances therefore have the same IP address, and differ in their ports.
 
+pub(super) mod bad_hosts;
 mod instances;
 mod lists;
 pub(super) mod registrations;

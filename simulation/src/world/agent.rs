@@ -316,21 +316,7 @@ impl AgentHost {
         self.draw_crl_fault(&shared);
 
         let http = ([127, 0, 0, 1], HTTP_PORT).into();
-        let options = AgentOptions {
-            data_dir: PathBuf::from("/simulated"),
-            http: Some(http),
-            https: None,
-            http_connections: None,
-            blocking_queries_max: carrack_base::config::agent::BLOCKING_QUERIES_DEFAULT,
-            http_names: Vec::new(),
-            staleness_max: None,
-            leaf_key_kind: Default::default(),
-            has_short_chains: false,
-            servers: self.process().servers.clone(),
-            advertise_address: None,
-            check_networks: Default::default(),
-            join,
-        };
+        let options = AgentOptions { http: Some(http), join, ..self.options() };
 
         let ports = self.ports(&shared, keys);
         match Agent::start(options, ports.clone()).await {
@@ -349,6 +335,35 @@ impl AgentHost {
             }
         }
         Ok(())
+    }
+
+    /// Starts a second agent on the calling host, from a copy of this host's disk. It serves no program.
+    pub async fn start_copy(&self, shared: &RunContext) -> Agent {
+        let name = format!("copy of {}", self.host);
+        let copy = Self::new(self.datacenter, &self.name, &name, Disk::new(&name, shared.seed), self.clock.clone());
+        copy.disk.restore(&self.disk.copy());
+
+        let started = Agent::start(self.options(), copy.ports(shared, KeyRegistry::default())).await;
+        started.expect("failed to start the copy of an agent")
+    }
+
+    /// Returns the options of an agent that has joined and serves no HTTP.
+    fn options(&self) -> AgentOptions {
+        AgentOptions {
+            data_dir: PathBuf::from("/simulated"),
+            http: None,
+            https: None,
+            http_connections: None,
+            blocking_queries_max: carrack_base::config::agent::BLOCKING_QUERIES_DEFAULT,
+            http_names: Vec::new(),
+            staleness_max: None,
+            leaf_key_kind: Default::default(),
+            has_short_chains: false,
+            servers: self.process().servers.clone(),
+            advertise_address: None,
+            check_networks: Default::default(),
+            join: None,
+        }
     }
 
     fn draw_crl_fault(&self, shared: &RunContext) {

@@ -28,6 +28,17 @@ pub fn delay_server_links(sim: &turmoil::Sim<'static>, shared: &RunContext) {
     }
 }
 
+/// Drops or delivers the packets between a host and the servers.
+pub fn set_partitioned(shared: &RunContext, host: &str, is_partitioned: bool) {
+    for server in shared.servers.keys() {
+        if is_partitioned {
+            turmoil::partition(host, server.as_str());
+        } else {
+            turmoil::repair(host, server.as_str());
+        }
+    }
+}
+
 /// The simulated network, as seen from the calling host.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimulatedNetwork;

@@ -3,6 +3,7 @@
 mod agent_routes;
 mod blocking_queries;
 mod catalog_routes;
+mod clones;
 mod deregistration;
 mod gateways;
 mod identities;

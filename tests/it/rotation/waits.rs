@@ -3,6 +3,7 @@
 //! The waits for CRL subscribers are tested in `revocation/crls/issuers.rs`.
 
 mod absent_agents;
+mod hosts;
 mod incidents;
 mod jwt_keys;
 mod reload_hooks;

@@ -349,7 +349,7 @@ impl AgentsService {
         trail.set_actor(Actor::Agent(node.clone()));
 
         if self.context.agent_feed.agents.has_second_host(&agent.public_key) {
-            let refusal = Status::failed_precondition(
+            let refusal = Status::aborted(
                 "another process uses this agent's key, and would be removed too; if this data directory is a copy, \
                  delete it",
             );

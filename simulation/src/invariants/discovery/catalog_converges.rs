@@ -74,7 +74,7 @@ fn compare_catalog(model: &CatalogModel, state: &State) -> Result<(), String> {
     missing.keys().next().map_or(Ok(()), |registration| Err(format!("lacks {registration:?}")))
 }
 
-fn compare_lists(model: &CatalogModel) -> Result<(), String> {
+pub(super) fn compare_lists(model: &CatalogModel) -> Result<(), String> {
     for ((node, service), ports) in &model.lists {
         let expected = model.healthy_ports(service);
         if *ports != expected {

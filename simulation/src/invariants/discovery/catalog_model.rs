@@ -33,6 +33,10 @@ pub(crate) struct CatalogModel {
     pub(crate) lists: BTreeMap<(String, String), BTreeSet<u16>>,
     /// The ports that are registered for one service, but belong to another service's proxy.
     pub(crate) misdirected_ports: BTreeSet<u16>,
+    /// The ports of a host that drops every packet.
+    pub(crate) dropped_ports: BTreeSet<u16>,
+    /// The service whose only instance the operator has removed with its agent.
+    pub(crate) removed_service: Option<String>,
     /// Whether the instances have stopped changing.
     pub(crate) is_frozen: bool,
 }

@@ -12,6 +12,10 @@ const NAME: &str = "outage_keeps_endpoints";
 
 /// Compares two consecutive lists of the proxy on `node`.
 pub(crate) fn check(shared: &RunContext, node: &str, service: &str, previous: &BTreeSet<u16>, ports: &BTreeSet<u16>) {
+    if shared.workload_record().discovery.removed_service.as_deref() == Some(service) {
+        return;
+    }
+
     if !previous.is_subset(ports) {
         shared.violate(NAME, format!("the proxy on {node} no longer tries the running instance of {service}"));
     } else if !previous.is_empty() {

@@ -12,12 +12,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Node, PortRange, STEADY_SLOT, Service, instance_address, loopback, outbound_options};
+use super::{
+    Node, PortRange, STEADY_SLOT, Service, bad_hosts::DroppingNetwork, instance_address, loopback, outbound_options,
+};
 use crate::{
     invariants::discovery::{address_is_only_a_hint, catalog_model::Registration, outage_keeps_endpoints},
     trace::Kind,
     workloads::RESPONSE_TIMEOUT,
-    world::network::{SimulatedNetwork, SimulatedRelayNetwork},
+    world::network::SimulatedNetwork,
 };
 
 /// The pause between two connections of a client.
@@ -55,7 +57,8 @@ impl ProxiedInstance {
             ..outbound_options(&self.service, upstreams)
         };
 
-        self.proxy = Some(self.node.start_proxy(&self.service, options, Arc::new(SimulatedRelayNetwork)).await);
+        let network = Arc::new(DroppingNetwork(self.node.shared.clone()));
+        self.proxy = Some(self.node.start_proxy(&self.service, options, network).await);
         self.record("the proxy starts");
     }
 
@@ -127,6 +130,12 @@ pub(super) async fn run_steady(node: Node) {
     }
 }
 
+/// Runs an instance of `web` that never stops.
+pub(super) async fn run_unchanging(node: Node, slot: u16) {
+    let _instance = ProxiedInstance::start(&node, Service::web(), slot, Vec::new()).await;
+    std::future::pending().await
+}
+
 /// Runs an instance of `web`, whose proxy and application stop and start at random.
 pub(super) async fn run_changing(node: Node, slot: u16) {
     let mut random = node.shared.seed.stream(&format!("instance {slot} of {}", node.agent.host));
@@ -158,7 +167,7 @@ async fn serve_name(port: u16, service: String) {
     }
 }
 
-async fn read_name(upstream: SocketAddr) -> io::Result<String> {
+pub(super) async fn read_name(upstream: SocketAddr) -> io::Result<String> {
     let connection = SimulatedNetwork.connect(&upstream.to_string()).await?;
     let name = BufReader::new(connection).lines().next_line().await?;
     name.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())

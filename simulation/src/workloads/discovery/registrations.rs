@@ -114,21 +114,34 @@ impl Registrant {
 
     /// Returns an instance of `web` that proxies do not connect to.
     fn permitted(&self, id: &str) -> Definition {
-        Definition {
-            id: id.into(),
-            service: service_name(WEB),
-            kind: InstanceKind::Plain,
-            address: Some(instance_address().to_string()),
-            port: self.node.port(PortRange::Unused, 0),
-            tags: Vec::new(),
-            meta: Vec::new(),
-        }
+        plain_web(id, self.node.port(PortRange::Unused, 0))
     }
 
     fn register(&self, definitions: impl IntoIterator<Item = Definition>, secret: Uuid) -> Lease {
         let lease = self.registry.lease();
         set(&lease, definitions.into_iter().map(without_checks), secret);
         lease
+    }
+}
+
+/// Registers instances of `web` that claim to accept mTLS at these ports.
+pub(super) async fn register_native(node: &Node, registry: &Registry, ports: &[u16]) -> Lease {
+    let native = |port: &u16| Definition { kind: InstanceKind::Native, ..plain_web(&format!("native-{port}"), *port) };
+
+    let lease = registry.lease();
+    set(&lease, ports.iter().map(native).map(without_checks), wait_for_token(node).await);
+    lease
+}
+
+fn plain_web(id: &str, port: u16) -> Definition {
+    Definition {
+        id: id.into(),
+        service: service_name(WEB),
+        kind: InstanceKind::Plain,
+        address: Some(instance_address().to_string()),
+        port,
+        tags: Vec::new(),
+        meta: Vec::new(),
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
     };
     let issued = request.api_state.context.issuance.service.issue(issue_request).await.map_err(map_issue_error)?;
     if let Some((requested, host)) = &slot_on_host {
-        host.release_previous_leaf(request.server(), requested, &issued.issuance).await;
+        host.release_previous_leaf(&request.api_state.context, requested, &issued.issuance).await;
     }
 
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.

@@ -31,6 +31,7 @@ use crate::{
     world::{
         PRIMARY,
         agent::AgentHost,
+        network::set_partitioned,
         shared::{DriverRequest, RunContext, Violation},
     },
 };
@@ -154,15 +155,7 @@ impl ScriptedOperator {
                 agent.set_disabled(is_absent);
                 self.shared.order(DriverRequest::Kill(host.into()));
             }
-            AbsenceCause::AgentPartitioned => {
-                for server in self.shared.servers.keys() {
-                    if is_absent {
-                        turmoil::partition(host, server.as_str());
-                    } else {
-                        turmoil::repair(host, server.as_str());
-                    }
-                }
-            }
+            AbsenceCause::AgentPartitioned => set_partitioned(&self.shared, host, is_absent),
             AbsenceCause::HookFailing => {
                 self.shared.workload_record().programs.program(host).is_hook_failing = is_absent
             }
