@@ -49,7 +49,7 @@ pub struct InstanceSummary {
     pub disconnected_at: Option<String>,
 }
 
-/// A health check that does not pass. Its output stays on the agent.
+/// A health check that does not pass.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct FailingCheck {
@@ -60,4 +60,7 @@ pub struct FailingCheck {
     pub name: String,
     /// `warning` or `critical`.
     pub status: String,
+    /// The start of the check's output, or the reason for maintenance. The application chooses this text. It is empty
+    /// below feature level 6, and for an older agent.
+    pub output: String,
 }

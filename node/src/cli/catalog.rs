@@ -15,7 +15,7 @@ use crate::cli::{
     access::namespace::scope::{ServiceArg, ServiceNameFormat},
     client::Client,
     error::CliError,
-    output::{Format, Output, or_dash},
+    output::{Format, Output, or_dash, visible},
 };
 
 /// The arguments of `carrack service list`.
@@ -92,7 +92,23 @@ async fn print_instances(service: &Name, client: &Client, output: &mut Output<'_
             or_dash(describe_failures(instance)),
         ]
     });
-    output.table(["ID", "Node", "Mesh address", "Health", "Failing checks"], rows)
+    output.table(["ID", "Node", "Mesh address", "Health", "Failing checks"], rows)?;
+    print_check_outputs(&instances, output)
+}
+
+/// The outputs follow the table, whose cells would truncate them.
+fn print_check_outputs(instances: &[Preserved<InstanceSummary>], output: &mut Output<'_>) -> Result<(), CliError> {
+    let mut lines = Vec::new();
+    for instance in instances {
+        for check in instance.failing_checks.iter().filter(|check| !check.output.is_empty()) {
+            lines.push(format!("{} on {}: {}: {}", instance.id, instance.node, check.name, check.output));
+        }
+    }
+
+    if !lines.is_empty() {
+        output.line("")?;
+    }
+    lines.iter().try_for_each(|line| output.line(&visible(line)))
 }
 
 fn describe_failures(instance: &InstanceSummary) -> Option<String> {

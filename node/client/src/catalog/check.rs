@@ -25,9 +25,9 @@ pub struct HealthCheck {
     pub name: String,
     /// `passing`, `warning` or `critical`.
     pub status: String,
-    /// The notes from the registration. The catalog does not store them.
+    /// The notes from the registration. The catalog has only the reason for maintenance.
     pub notes: String,
-    /// The output of the last run. In the catalog, only `serfHealth` has one.
+    /// The output of the last run. The catalog has only its start, and only while the check does not pass.
     pub output: String,
     /// The ID of the checked instance. Empty for `serfHealth`.
     #[serde(rename = "ServiceID")]

@@ -8,7 +8,7 @@ pub mod summary;
 use carrack_authority::{
     State,
     access::acl::{Token, resolve::Authorizer, rules::Resource},
-    catalog::{CatalogNode, StoredInstance},
+    catalog::{CatalogNode, Check, StoredInstance},
     spiffe::Name,
 };
 use carrack_client::omission::{Omission, Omissions};
@@ -21,6 +21,15 @@ use super::omissions::covers_closed_namespace;
 pub struct VisibleInstance<'a> {
     pub stored: &'a StoredInstance,
     pub node: &'a CatalogNode,
+    state: &'a State,
+}
+
+impl VisibleInstance<'_> {
+    /// Returns why a check does not pass, or an empty string. The application chooses this text.
+    fn output(&self, check: &Check) -> String {
+        let key = self.stored.instance.definition.key();
+        self.state.catalog().check_output(&self.node.name, &key, &check.id).unwrap_or_default().into()
+    }
 }
 
 /// Which instances a service name selects.
@@ -129,7 +138,7 @@ impl<'a> CatalogReader<'a> {
                 let is_own = is_in_namespace(stored, Some(&self.namespace));
                 self.report(if is_own { Omission::Services } else { Omission::Namespaces });
             } else if let Some(node) = self.node(&stored.node) {
-                visible.push(VisibleInstance { stored, node });
+                visible.push(VisibleInstance { stored, node, state: self.state });
             }
         }
 

@@ -26,7 +26,7 @@ use carrack_authority::{
     cluster::member::{MEMBERS_MAX, Member},
     federation::{DATACENTERS_MAX, Datacenter, Table},
     id::{Digest, NodeId},
-    levels::{AUTH_METHOD_REPORTS, KEY_EXPOSURE_REPORTS, PARTY_DETAILS},
+    levels::{AUTH_METHOD_REPORTS, CATALOG_DETAILS, KEY_EXPOSURE_REPORTS, PARTY_DETAILS},
     roots::root::ROOTS_MAX,
     spiffe::Name,
     time::Timestamp,
@@ -201,7 +201,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         agent_files_problem: context.agent_feed.agents.files_problem(),
         catalog_problem: catalog::report_problem(&context.agent_feed),
         gateway_problem: super::gateways::problem(context)
-            .filter(|_| context.replica.state().state.cluster().supports(PARTY_DETAILS)),
+            .filter(|_| context.replica.state().state.cluster().supports(CATALOG_DETAILS)),
         issuing_problem: issuing_problem(context),
         key_encryption: own_key_encryption(context),
         wrapping_key_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.restart_problem()),

@@ -143,7 +143,9 @@ fn a_namespace_administrator_sees_the_instances_and_denials_of_its_own_services(
     let agent = Agent::join(&cluster, "host-1", directory.path());
     let workload = agent.client().with_token(&cluster.token);
 
-    put(&workload, "/v1/agent/service/register?ns=team", &json!({ "Name": "db", "Port": 5432 }));
+    let registration = json!({ "Name": "db", "Port": 5432, "Check": { "TTL": "1h" } });
+    put(&workload, "/v1/agent/service/register?ns=team", &registration);
+    put(&workload, "/v1/agent/check/update/service:db?ns=team", &json!({ "Status": "critical", "Output": "<b>full" }));
     let caller = workload.read("/v1/agent/connect/ca/leaf/web").unwrap();
     for (namespace, target) in [("team", "db"), ("default", "payroll")] {
         let body = json!({ "Target": target, "Namespace": namespace, "ClientCertURI": caller["ServiceURI"] });
@@ -154,8 +156,9 @@ fn a_namespace_administrator_sees_the_instances_and_denials_of_its_own_services(
     let details = || page(&browser, "/ui/services/details?service=team/db");
     wait::until("the instance and both denials", || {
         let edges = get(&operator, "/v1/carrack/edges").json();
-        wait::holds(edges[1].is_object() && section(&details(), "instances").contains("host-1"), details)
+        wait::holds(edges[1].is_object() && section(&details(), "instances").contains("&lt;b&gt;full"), details)
     });
+    assert_contains(section(&details(), "instances"), "host-1");
     assert_contains(&details(), "Explain the denial of default/web to team/db");
     assert_contains(&page(&browser, "/ui/services?state=denied"), ">1 service<");
 

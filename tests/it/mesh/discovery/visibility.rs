@@ -1,6 +1,8 @@
 //! What operators and Consul's consumers see of nodes, failing instances and missing gateways.
 
-use carrack_tests::{cluster::Cluster, discovery::Datacenter, http, ports::free_address, proxy::Proxy, status, tokens};
+use carrack_tests::{
+    cluster::Cluster, discovery::Datacenter, http, ports::free_address, proxy::Proxy, status, tokens, wait,
+};
 use serde_json::json;
 
 #[test]
@@ -65,6 +67,33 @@ fn only_a_token_that_may_register_a_service_learns_the_node_name() {
         }
         assert_eq!(about, expected, "{rules}");
     }
+}
+
+#[test]
+fn the_output_of_a_failing_check_and_the_reason_for_maintenance_are_shown_as_text() {
+    let datacenter = Datacenter::form();
+    let host = datacenter.add_host("n1", &[]);
+    let client = host.agent.client().with_token(&datacenter.cluster.token);
+
+    for (path, body) in [
+        ("service/register", json!({ "Name": "web", "Check": { "TTL": "1h", "Status": "passing" } })),
+        ("check/update/service:web", json!({ "Status": "critical", "Output": "disk full\n\u{1b}[2Jforged row" })),
+        ("service/maintenance/web?enable=true&reason=upgrade", json!({})),
+    ] {
+        assert_eq!(http::put(&client, &format!("/v1/agent/{path}"), &body).status, 200, "{path}");
+    }
+
+    let table = wait::until("both texts in the catalog", || {
+        let table = datacenter.run("service list web");
+        wait::holds(table.contains("disk full") && table.contains("Maintenance Mode: upgrade"), || table.clone())?;
+        Ok(table)
+    });
+    assert!(!table.contains('\u{1b}'), "{table}");
+    assert!(table.lines().any(|line| line.contains("disk full") && line.contains("forged row")), "{table}");
+    assert!(datacenter.run("service list web --format json").contains(r#""Output": "disk full"#));
+
+    let checks = http::get(&client, "/v1/health/checks/web").body;
+    assert!(checks.contains(r#""Output":"disk full"#) && checks.contains(r#""Notes":"upgrade""#), "{checks}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, iter, net::IpAddr};
 
 use carrack_authority::{
-    catalog::{CatalogNode, Check, CheckStatus},
+    catalog::{CatalogNode, Check, CheckKind, CheckStatus},
     spiffe::{Name, TrustDomain},
 };
 use carrack_client::catalog::{CatalogEntry, HealthCheck, HealthEntry, NodeEntry, ServiceInstance};
@@ -49,10 +49,17 @@ impl VisibleInstance<'_> {
     /// Returns the instance's own checks, without the check of its node.
     pub fn checks(&self) -> Vec<HealthCheck> {
         let stored = self.stored;
-        let describe = |check: &Check| HealthCheck {
-            create_index: stored.created.0,
-            modify_index: stored.modified.0,
-            ..HealthCheck::new(&stored.node, &stored.instance.definition, check)
+        let describe = |check: &Check| {
+            let output = if check.status == CheckStatus::Passing { String::new() } else { self.output(check) };
+
+            HealthCheck {
+                // Consul's clients read the reason for maintenance from the notes.
+                notes: if check.kind == CheckKind::Maintenance { output.clone() } else { String::new() },
+                output,
+                create_index: stored.created.0,
+                modify_index: stored.modified.0,
+                ..HealthCheck::new(&stored.node, &stored.instance.definition, check)
+            }
         };
         stored.instance.checks.iter().map(describe).collect()
     }

@@ -8,7 +8,7 @@ use std::{
 
 use carrack_authority::{
     State,
-    catalog::{Check, CheckKind, CheckStatus, EndpointHealth, InstanceKind},
+    catalog::{CheckKind, CheckStatus, EndpointHealth, InstanceKind},
     spiffe::Name,
 };
 use carrack_client::catalog::{FailingCheck, InstanceSummary, ServiceSummary};
@@ -27,7 +27,7 @@ pub async fn summarize_catalog(state: &State) -> BTreeMap<&Name, ServiceSummary>
     let mut summaries = BTreeMap::new();
 
     for node in state.catalog().nodes() {
-        let instances = state.catalog().on_node(&node.name).map(|stored| VisibleInstance { stored, node });
+        let instances = state.catalog().on_node(&node.name).map(|stored| VisibleInstance { stored, node, state });
         count_workloads(&Vec::from_iter(instances), &mut summaries);
         tokio::task::consume_budget().await;
     }
@@ -138,20 +138,26 @@ impl Workload<'_> {
     }
 
     fn failing_checks(&self) -> Vec<FailingCheck> {
-        let is_failing = |check: &&Check| check.status != CheckStatus::Passing;
-        let application_checks = self.behind_sidecar.iter().flat_map(|instance| &instance.stored.instance.checks);
-        let mut failing: Vec<_> = application_checks.filter(is_failing).collect();
+        let mut failing =
+            self.behind_sidecar.map(|application| describe_failures(&application, true)).unwrap_or_default();
 
         // A sidecar's alias check only repeats the failures of its application.
         let includes_alias = failing.is_empty();
-        let own_checks = self.front.stored.instance.checks.iter().filter(is_failing);
-        failing.extend(own_checks.filter(|check| includes_alias || check.kind != CheckKind::Alias));
+        failing.extend(describe_failures(&self.front, includes_alias));
+        failing
+    }
+}
 
-        let describe = |check: &Check| FailingCheck {
+fn describe_failures(instance: &VisibleInstance<'_>, includes_alias: bool) -> Vec<FailingCheck> {
+    let failing = instance.stored.instance.checks.iter().filter(|check| check.status != CheckStatus::Passing);
+
+    failing
+        .filter(|check| includes_alias || check.kind != CheckKind::Alias)
+        .map(|check| FailingCheck {
             id: check.id.clone(),
             name: check.name.clone(),
             status: check.status.as_str().into(),
-        };
-        failing.into_iter().map(describe).collect()
-    }
+            output: instance.output(check),
+        })
+        .collect()
 }
