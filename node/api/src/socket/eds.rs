@@ -3,7 +3,6 @@
 //! This file connects a gRPC stream to the agent's watches. `subscription` decides which lists a client receives, and
 //! `resources` defines their names and encoding.
 
-mod messages;
 mod resources;
 mod subscription;
 

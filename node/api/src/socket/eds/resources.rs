@@ -6,9 +6,10 @@ use carrack_authority::{
     catalog::{Endpoint, EndpointHealth, GATEWAY_SERVICE},
     spiffe::{Name, SpiffeError},
 };
-use carrack_proto::envoy_endpoints::{self, Address, Policy, SocketAddress, UInt32Value};
-
-use super::messages::{ClusterLoadAssignment, HealthStatus, LbEndpoint, LocalityLbEndpoints};
+use carrack_proto::envoy_endpoints::{
+    self, Address, ClusterLoadAssignment, HealthStatus, LbEndpoint, LocalityLbEndpoints, Policy, SocketAddress,
+    UInt32Value,
+};
 
 /// A cluster or a priority counts as fully healthy while its healthy share times this percentage reaches 100 %. With
 /// Envoy's default of 140, the loss of one of two gateways would send some connections to the next datacenter.
