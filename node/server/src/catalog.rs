@@ -72,6 +72,8 @@ pub struct ReportedInstance {
     /// The digest of the registering token's secret. `None` if the agent sent no well-formed secret.
     pub secret: Option<Digest>,
     pub outputs: CheckOutputs,
+    /// Whether the instance refuses connections on its registered address.
+    pub is_address_unusable: bool,
 }
 
 /// The response to a report.

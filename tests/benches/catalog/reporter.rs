@@ -49,7 +49,7 @@ impl Reporter {
         let encode = |instance: &Instance| ReportedInstance {
             instance: encode_instance(instance),
             secret: secret.clone(),
-            outputs: Vec::new(),
+            ..ReportedInstance::default()
         };
         Self {
             client: AgentsClient::new(channel),

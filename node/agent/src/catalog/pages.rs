@@ -29,6 +29,7 @@ pub(super) fn paginate(snapshot: &Snapshot, based_on: Revision, address: IpAddr)
             instance: encode_instance(instance),
             secret: secret.as_bytes().to_vec().into(),
             outputs: outputs.texts().to_vec(),
+            is_address_unusable: snapshot.with_unusable_address.contains(&instance.definition.key()),
         };
         let output_bytes: usize = reported.outputs.iter().map(|text| text.len() + ITEM_FRAMING_BYTES).sum();
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddr},
+    net::SocketAddr,
 };
 
 use carrack_authority::{
@@ -41,6 +41,7 @@ pub(super) struct Snapshot {
     pub(super) version: u64,
     /// Each instance, with the secret of its token and the outputs of its checks.
     pub(super) instances: Vec<(Instance, Uuid, CheckOutputs)>,
+    pub(super) with_unusable_address: BTreeSet<InstanceKey>,
     pub(super) keeps_unlisted: bool,
     pub(super) removed: Vec<InstanceKey>,
 }
@@ -142,24 +143,15 @@ impl Store {
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
-        let describe = |claim: &Claim| (self.reported_instance(claim), claim.secret, claim.reported_outputs.clone());
+        let describe = |claim: &Claim| (claim.local.instance.clone(), claim.secret, claim.reported_outputs.clone());
 
         Snapshot {
             version: self.version,
             instances: self.active_claims().map(describe).collect(),
+            with_unusable_address: self.unusable_addresses.keys().cloned().collect(),
             keeps_unlisted: !self.is_grace_over,
             removed: self.removed.iter().cloned().collect(),
         }
-    }
-
-    /// Replaces an unusable address with the unspecified one, which the servers of every release refuse. They then mark a
-    /// stored instance as critical, and report the refusal in `carrack status`.
-    fn reported_instance(&self, claim: &Claim) -> Instance {
-        let mut instance = claim.local.instance.clone();
-        if self.unusable_addresses.contains_key(&instance.definition.key()) {
-            instance.definition.address = Some(Ipv4Addr::UNSPECIFIED.to_string());
-        }
-        instance
     }
 
     pub(super) fn set_unusable_addresses(&mut self, addresses: BTreeMap<InstanceKey, SocketAddr>) {

@@ -141,7 +141,13 @@ fn a_large_report_is_split_into_pages() {
     let mut large = instance("web", "web").instance;
     large.definition.tags = vec!["x".repeat(4000)];
     let instances = vec![(large, Uuid::nil(), Default::default()); INSTANCES_PER_AGENT_MAX];
-    let snapshot = store::Snapshot { version: 1, instances, keeps_unlisted: false, removed: Vec::new() };
+    let snapshot = store::Snapshot {
+        version: 1,
+        instances,
+        with_unusable_address: Default::default(),
+        keeps_unlisted: false,
+        removed: Vec::new(),
+    };
 
     let pages = pages::paginate(&snapshot, Revision(0), [10, 0, 0, 1].into());
     assert_eq!(pages.iter().map(|page| page.instances.len()).sum::<usize>(), INSTANCES_PER_AGENT_MAX);

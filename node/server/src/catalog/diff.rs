@@ -39,7 +39,7 @@ impl Diff {
             let previous = stored.map(|stored| &stored.instance);
             let change = authorized_change(previous, reported, check).unwrap_or_else(|refusal| {
                 diff.refused.push((key.clone(), refusal));
-                change_after_refusal(previous?, &reported.instance, check)
+                change_after_refusal(previous?, reported, check)
             });
 
             match stored {
@@ -147,6 +147,10 @@ fn authorized_change(
     check: &impl RegistrationCheck,
 ) -> Result<Option<InstanceChange>, InstanceRefusal> {
     let definition = &reported.instance.definition;
+    if reported.is_address_unusable {
+        return Err(InstanceRefusal::NoUsableAddress(definition.port));
+    }
+
     let replaced = stored.map(|stored| &stored.definition);
     if replaced != Some(definition) {
         check.authorize(reported.secret.as_ref(), definition, replaced)?;
@@ -181,17 +185,18 @@ fn differs_only_in_status(stored: &Instance, target: &Instance) -> bool {
 }
 
 /// Keeps the stored definition, and corrects its health. The agent now checks only the refused definition. Those results
-/// apply if both definitions describe the same listener. Otherwise the stored instance becomes critical.
+/// apply if both definitions describe the same usable listener. Otherwise the stored instance becomes critical.
 fn change_after_refusal(
     stored: &Instance,
-    refused: &Instance,
+    refused: &ReportedInstance,
     check: &impl RegistrationCheck,
 ) -> Option<InstanceChange> {
     let old = &stored.definition;
-    let new = &refused.definition;
+    let new = &refused.instance.definition;
     let is_same_listener =
         old.service == new.service && old.kind == new.kind && old.address == new.address && old.port == new.port;
-    let status = if is_same_listener { refused.status() } else { CheckStatus::Critical };
+    let is_usable = is_same_listener && !refused.is_address_unusable;
+    let status = if is_usable { refused.instance.status() } else { CheckStatus::Critical };
 
     let mut corrected = stored.clone();
     corrected.checks.iter_mut().for_each(|check| check.status = status);

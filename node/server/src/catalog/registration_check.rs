@@ -1,7 +1,7 @@
 //! Decides whether an instance may be stored. The agent has checked the token too, but a compromised agent must not be
 //! able to register services for which it has no token.
 
-use std::{net::Ipv4Addr, time::Duration};
+use std::time::Duration;
 
 use carrack_authority::{
     Rejection, State,
@@ -84,11 +84,6 @@ impl RegistrationCheck for StateCheck<'_> {
         // The deletion of a namespace includes its tokens, so the next check would hide this cause.
         if self.state.access().is_namespace_deleted(definition.service.namespace()) {
             return Err(InstanceRefusal::NamespaceDeleted(definition.service.to_namespace()));
-        }
-
-        // An agent reports this address for an instance that has no usable one. A valid token would not help.
-        if definition.mesh_service().is_some() && definition.address == Some(Ipv4Addr::UNSPECIFIED.to_string()) {
-            return Err(InstanceRefusal::NoUsableAddress(definition.port));
         }
 
         let token = secret.and_then(|secret| self.state.access().acl().token_by_secret(secret, self.now));

@@ -197,8 +197,9 @@ fn add_page(report: &mut InstanceReport, page: InstancePage) -> Result<(), Statu
         let secret = Uuid::from_slice(&reported.secret).ok().map(|secret| secret_digest(&secret));
         let outputs = CheckOutputs::new(&instance, |position, _| reported.outputs.get(position));
 
-        if report.instances.insert(instance.definition.key(), ReportedInstance { instance, secret, outputs }).is_some()
-        {
+        let key = instance.definition.key();
+        let decoded = ReportedInstance { instance, secret, outputs, is_address_unusable: reported.is_address_unusable };
+        if report.instances.insert(key, decoded).is_some() {
             return Err(invalid("the report has two instances with the same namespace and ID"));
         }
     }

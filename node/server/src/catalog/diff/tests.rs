@@ -49,7 +49,8 @@ fn outputs(instance: &Instance, text: &str) -> CheckOutputs {
 
 fn report(instances: impl IntoIterator<Item = Instance>) -> InstanceReport {
     let entry = |instance: Instance| {
-        (instance.definition.key(), ReportedInstance { outputs: outputs(&instance, "refused"), instance, secret: None })
+        let outputs = outputs(&instance, "refused");
+        (instance.definition.key(), ReportedInstance { instance, secret: None, outputs, is_address_unusable: false })
     };
 
     InstanceReport {
