@@ -4,7 +4,10 @@ use std::{net::SocketAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{id::Revision, spiffe::Name};
+use crate::{
+    id::Revision,
+    spiffe::{Name, service_name},
+};
 
 /// An address at which a service accepts mTLS connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +44,7 @@ impl From<Vec<Endpoint>> for PublishedEndpoints {
 /// A service that has lost its last instance that accepts mTLS. The record is deleted when it gets one again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmptiedService {
+    #[serde(deserialize_with = "service_name")]
     pub service: Name,
     /// The disconnected node whose expiry deleted the instance. `None` after a deregistration or a removal.
     pub expired_node: Option<Name>,

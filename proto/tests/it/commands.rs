@@ -614,7 +614,7 @@ fn entry_matches_its_golden_bytes() {
 #[test]
 fn records_match_the_golden_bytes_of_their_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 112, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 114, "a new kind of record needs its golden bytes");
 }
 
 #[test]
