@@ -412,9 +412,9 @@ impl StateCache {
         secret: Option<Uuid>,
         deadline: Instant,
     ) -> Result<TopicState, CacheLookupError> {
-        let mut state = self.subscribe(topic, secret);
         // If clients disconnect before the response arrives, the last one cancels the subscription.
-        let _pending = PendingLookup { state_cache: self, topic };
+        let mut lookup = PendingLookup { state_cache: self, topic, state: self.subscribe(topic, secret) };
+        let state = &mut lookup.state;
 
         loop {
             state.mark_unchanged();
@@ -572,11 +572,16 @@ impl StateCache {
 struct PendingLookup<'a> {
     state_cache: &'a StateCache,
     topic: &'a Topic,
+    state: watch::Receiver<TopicState>,
 }
 
 impl Drop for PendingLookup<'_> {
     fn drop(&mut self) {
-        self.state_cache.cancel_pending(self.topic);
+        // If this lookup's subscription has ended, the topic's current one belongs to other clients.
+        let has_ended = self.state.has_changed().is_err();
+        if !has_ended {
+            self.state_cache.cancel_pending(self.topic);
+        }
     }
 }
 

@@ -160,6 +160,21 @@ async fn timed_out_lookup_reports_the_last_error_and_leaves_no_slot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_finished_lookup_does_not_cancel_the_next_subscription_of_its_topic() {
+    let state_cache = state_cache();
+    let mut first = Box::pin(state_cache.permissions(secret(1), soon()));
+    let mut second = Box::pin(state_cache.permissions(secret(1), soon()));
+
+    assert!(futures::poll!(&mut first).is_pending());
+    state_cache.on_token_not_found(&topic_of(1));
+    assert!(futures::poll!(&mut second).is_pending());
+    assert_eq!(first.await.err(), Some(CacheLookupError::TokenNotFound));
+
+    state_cache.on_token_not_found(&topic_of(1));
+    assert_eq!(second.await.err(), Some(CacheLookupError::TokenNotFound));
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_lookups_leave_no_slots_or_queued_requests() {
     let state_cache = state_cache();
     let lookup = |number| tokio::time::timeout(Duration::from_secs(1), state_cache.permissions(secret(number), soon()));
