@@ -26,6 +26,15 @@ use tempfile::TempDir;
 /// bundle (`roots.pem`) and the release's responses to list routes (`responses.json`).
 struct Fixture(TempDir);
 
+/// Returns whether this is a field of a catalog node that release 0.5.0 left empty. Later releases derive its value.
+fn is_placeholder(name: &str, value: &Value) -> bool {
+    match name {
+        "ID" => value == "",
+        "TaggedAddresses" => value.as_object().is_none_or(|addresses| addresses.is_empty()),
+        _ => false,
+    }
+}
+
 impl Fixture {
     fn unpack(name: &str) -> Self {
         let directory = TempDir::new().expect("failed to create a temporary directory");
@@ -70,6 +79,9 @@ impl Fixture {
                 for (name, value) in record.as_object().expect("the record is not a JSON object") {
                     // A recovery encrypts the secrets of the auth methods to the new server, which modifies them.
                     if path == "/v1/acl/auth-methods" && name == "ModifyIndex" {
+                        continue;
+                    }
+                    if path.starts_with("/v1/catalog/") && is_placeholder(name, value) {
                         continue;
                     }
                     assert_eq!(found[name], *value, "{name} in {path}");

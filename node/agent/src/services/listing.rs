@@ -64,8 +64,7 @@ fn describe_checks(table: &Table, local: &LocalInstance, node: &Name) -> Vec<Hea
 
     let checks = local.instance.checks.iter().map(|check| {
         let record = stored.and_then(|(_, instance)| instance.checks.iter().find(|record| record.id == check.id));
-        let output =
-            local.outputs.get(&check.id).or_else(|| stored.and_then(|(file, _)| table.output(file, &check.id)));
+        let output = stored.map_or_else(|| local.outputs.get(&check.id), |(file, _)| table.output(file, &check.id));
 
         HealthCheck {
             notes: record.map(|record| record.notes.clone()).unwrap_or_default(),
