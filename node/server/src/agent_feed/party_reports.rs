@@ -17,6 +17,7 @@ use carrack_authority::{
     cluster::agent::AGENTS_MAX,
     id::{KeyId, NodeId, Revision},
     levels::{LOADED_TRUST, PARTY_DETAILS},
+    revocation::crl::subscriber::SubscriberId,
     roots::party::{
         LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_MAX, PartyCommand, PartyConnection, PartyDisconnection, PartyId,
         PartyReport, REPORT_INTERVAL, REPORT_TIMEOUT,
@@ -34,7 +35,7 @@ use tokio::{
 
 use crate::{
     context::ServerContext,
-    reconciler::{PROPOSE_TIMEOUT, StepError},
+    reconciler::{PROPOSE_TIMEOUT, StepError, propose},
 };
 
 /// Minimum interval between two batches. A whole fleet reports a change at about the same time.
@@ -98,6 +99,18 @@ fn store(
 
 fn has_new_issuers(state: &State, id: &PartyId, presented_issuers: &BTreeSet<KeyId>) -> bool {
     state.cluster().supports(PARTY_DETAILS) && state.roots().parties().presented_issuers(id).ne(presented_issuers)
+}
+
+/// Moves a program's records to the ID under which it now reports. The caller has authorized that report.
+pub(crate) async fn rename_program(
+    context: &ServerContext,
+    from: SubscriberId,
+    to: SubscriberId,
+) -> Result<(), StepError> {
+    // A report that is still waiting for its batch would create the old party again.
+    context.agent_feed.parties.received.lock().remove(&PartyId::Program(from.clone()));
+
+    propose(&context.replica, Command::Party(PartyCommand::RenameProgram { from, to })).await.map(drop)
 }
 
 /// Accepts the reports on one agent's stream. Dropping it disconnects the agent, unless it has a newer stream.

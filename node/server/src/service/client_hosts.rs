@@ -9,7 +9,7 @@ use carrack_authority::{
     issuance::{Holder, Issuance, SLOT_BYTES_MAX},
     levels::HOST_IDS,
     revocation::crl::subscriber::SubscriberId,
-    roots::party::{PartyCommand, PartyId},
+    roots::party::PartyId,
     spiffe::Name,
     text::redacted::Redacted,
 };
@@ -17,13 +17,9 @@ use carrack_base::log;
 use carrack_client::ca::ClientHost;
 use carrack_ports::error_chain::format_chain;
 use sha2::{Digest as _, Sha256};
-use tokio::time::Instant;
 
 use super::ServiceError;
-use crate::{
-    context::ServerContext,
-    reconciler::{PROPOSE_TIMEOUT, propose},
-};
+use crate::{agent_feed::party_reports, context::ServerContext, reconciler::propose};
 
 const HOST_ID_DIGITS: usize = 12;
 /// The length of the digest that replaces a slot which has no room for a host's ID.
@@ -113,12 +109,9 @@ pub async fn identify_program(
 
     let mut previous_ids = host.previous_program_ids(&state, service, name).into_iter();
     if let Some(from) = previous_ids.find(|previous| state.has_program(previous)) {
-        let rename = Command::Party(PartyCommand::RenameProgram { from, to: id.clone() });
-        let proposed = server.replica.propose(rename, Instant::now() + PROPOSE_TIMEOUT).await;
-
-        let proposed =
-            proposed.map_err(|error| ServiceError::Unavailable(format!("cannot rename the program: {error}")))?;
-        proposed.outcome.into_result()?;
+        party_reports::rename_program(server, from, id.clone()).await.map_err(|error| {
+            ServiceError::Unavailable(format!("cannot rename the program: {}", format_chain(&*error)))
+        })?;
     }
     Ok(id)
 }

@@ -1,14 +1,16 @@
 //! Identifies this host to the servers. Hosts from one image can share their name, but not their hardware address.
 
-use std::{fs, sync::LazyLock};
+use std::sync::LazyLock;
 
 use carrack_authority::id::Serial;
-use carrack_base::crl_subscriptions::escape_name;
+use carrack_base::{crl_subscriptions::escape_name, input_file::read_bytes};
 use carrack_client::ca::ClientHost;
 use network_interface::{NetworkInterface, NetworkInterfaceConfig};
 use sha2::{Digest as _, Sha256};
 
 const HOST_ID_DIGITS: usize = 12;
+/// systemd writes 33 bytes.
+const MACHINE_ID_BYTES_MAX: usize = 1024;
 
 /// The ID is read once, because the servers must see the same one in every request of a process.
 static MACHINE_ID: LazyLock<String> = LazyLock::new(|| {
@@ -18,7 +20,7 @@ static MACHINE_ID: LazyLock<String> = LazyLock::new(|| {
     }
 
     // Containers and macOS have no such file, and are identified by the address alone.
-    let mut facts = fs::read("/etc/machine-id").unwrap_or_default();
+    let mut facts = read_bytes("/etc/machine-id".as_ref(), MACHINE_ID_BYTES_MAX).unwrap_or_default();
     facts.extend(hardware_address().unwrap_or_default().into_bytes());
     host_id(&facts)
 });
