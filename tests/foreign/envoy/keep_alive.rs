@@ -115,6 +115,18 @@ fn envoy_closes_a_connection_after_a_503_or_at_its_maximum_age() {
         wait::holds(response.status == 200 && response.closes_connection, || format!("{response:?}"))
     });
 
+    let mut client = PooledClient::new(plain, wait::DEFAULT_TIMEOUT);
+    assert_eq!(client.get("/", "").unwrap().status, 200);
+    let roots = mesh.cluster.client().read("/v1/connect/ca/roots").unwrap();
+    let api_id = format!("spiffe://{}/ns/default/dc/dc1/svc/api", roots["TrustDomain"].as_str().unwrap());
+    mesh.run(&["leaf", "revoke", "--spiffe-id", &api_id]);
+    for status in [403, 200] {
+        wait::until("a revoked client to reconnect with its new certificate", || {
+            let response = client.get("/", "").map_err(|error| error.to_string())?;
+            wait::holds(response.status == status, || format!("{response:?}"))
+        });
+    }
+
     mesh.agent.kill();
     assert_eq!(outcome(plain, "/", ""), (503, true));
 }

@@ -24,6 +24,8 @@ use crate::{http::intention::authorize::AuthorizeRequest, rpcs::rpcs};
 const VERIFIED_JWTS: &str = "envoy.filters.http.jwt_authn";
 /// The header in which Envoy forwards the client's certificate chain.
 const CLIENT_CERTIFICATE: &str = "x-forwarded-client-cert";
+/// The response header after which the configuration of `envoy bootstrap` closes the connection.
+const RECONNECT_HEADER: &str = "x-carrack-reconnect";
 /// Envoy's `HeaderAppendAction` value that overwrites an existing header.
 const OVERWRITE_HEADER: i32 = 2;
 /// The response body for a denied client. It deliberately names no services or intentions.
@@ -132,6 +134,17 @@ fn without_chain(client: &ClientId) -> OkHttpResponse {
     OkHttpResponse { headers: vec![HeaderValueOption { header: Some(header), append_action: OVERWRITE_HEADER }] }
 }
 
+fn forbidden(body: &str) -> DeniedHttpResponse {
+    DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), headers: Vec::new(), body: body.into() }
+}
+
+/// The client's sidecar may already have a new certificate, which it presents only on a new connection.
+fn untrusted_response() -> DeniedHttpResponse {
+    let header = HeaderValue { key: RECONNECT_HEADER.into(), value: "true".into(), ..HeaderValue::default() };
+    let headers = vec![HeaderValueOption { header: Some(header), append_action: OVERWRITE_HEADER }];
+    DeniedHttpResponse { headers, ..forbidden(UNTRUSTED) }
+}
+
 fn check_response(
     AuthorizationResult { is_allowed, basis, reason }: AuthorizationResult,
     ok_response: Option<OkHttpResponse>,
@@ -146,10 +159,10 @@ fn check_response(
 
     let is_untrusted =
         matches!(basis, DecisionBasis::Revoked | DecisionBasis::RevokedIssuer | DecisionBasis::Certificate);
-    let body = if is_untrusted { UNTRUSTED } else { DENIED }.into();
+    let denial = if is_untrusted { untrusted_response() } else { forbidden(DENIED) };
     CheckResponse {
         status: Some(Verdict { code: Code::PermissionDenied.into(), message: reason }),
-        denied_response: Some(DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), body }),
+        denied_response: Some(denial),
         ok_response: None,
         dynamic_metadata,
     }
@@ -185,7 +198,7 @@ impl Authorization {
             Ok(client) => client,
             Err(error) => {
                 let message = format!("the client's certificate contains no valid mesh identity: {error}");
-                let denied = DeniedHttpResponse { status: Some(HttpStatus { code: 403 }), body: DENIED.into() };
+                let denied = forbidden(DENIED);
                 let status = Some(Verdict { code: Code::PermissionDenied.into(), message });
                 let denied = CheckResponse { status, denied_response: Some(denied), ..CheckResponse::default() };
                 return Ok(Response::new(denied));

@@ -7,10 +7,12 @@ use serde_json::{Value, json};
 
 use super::{extension, protobuf_duration};
 
-/// A gRPC client gets `grpc-status: 14` instead of status 503. Envoy has the call since version 1.37.
+/// A gRPC client gets `grpc-status: 14` instead of status 503. The agent sets `x-carrack-reconnect` if it rejects the
+/// client's certificate. Envoy has the call since version 1.37.
 const CLOSE_AFTER_503: &str = r#"function envoy_on_response(response)
   local headers = response:headers()
-  if headers:get(":status") ~= "503" and headers:get("grpc-status") ~= "14" then
+  local is_unavailable = headers:get(":status") == "503" or headers:get("grpc-status") == "14"
+  if not is_unavailable and headers:get("x-carrack-reconnect") == nil then
     return
   end
 
