@@ -107,8 +107,8 @@ pub enum ReportError {
     #[error("cannot store the reported instances yet: {} agents are waiting on this server", queue::WAITING_MAX)]
     QueueFull,
     #[error(
-        "the node's instances belong to the process at {0}, which has the same agent key; if this data directory is a \
-         copy, empty it and join under another name"
+        "the node's instances belong to the process at {0}, which has the same agent key; stop the copy, empty its \
+         data directory, and join it under another name. The remaining agent gets the node within about a minute"
     )]
     HeldByOtherProcess(IpAddr),
 }

@@ -313,7 +313,7 @@ impl ConnectedAgents {
     }
 
     /// Returns whether two processes have used this key for longer than a restart takes.
-    pub(crate) fn is_confirmed_clone(&self, public_key: &Digest) -> bool {
+    fn is_confirmed_clone(&self, public_key: &Digest) -> bool {
         self.clones.lock().get(public_key).is_some_and(CloneRecord::is_confirmed)
     }
 

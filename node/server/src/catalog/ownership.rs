@@ -48,7 +48,8 @@ struct Claim {
     connects_from: IpAddr,
     connected_for: Duration,
     other: Option<OtherProcess>,
-    is_confirmed_clone: bool,
+    /// Whether two processes have used the key recently.
+    was_cloned: bool,
     /// Whether the report has a healthy instance, and the catalog has none on this node.
     restores_service: bool,
 }
@@ -85,7 +86,7 @@ pub(super) async fn check_ownership(
         connects_from: process.address,
         connected_for,
         other,
-        is_confirmed_clone: agents.is_confirmed_clone(&agent.public_key),
+        was_cloned: agents.is_cloned(&agent.public_key),
         restores_service: has_healthy_reported && !has_healthy_stored,
     };
     claim.decide()
@@ -97,8 +98,8 @@ impl Claim {
             return self.decide_at_stored_address();
         }
 
-        // A confirmed clone's owner keeps the node while it reconnects or restarts.
-        let is_contested = self.other.is_some() || self.is_confirmed_clone;
+        // The owner of a cloned agent keeps the node while it reconnects or restarts.
+        let is_contested = self.other.is_some() || self.was_cloned;
         let may_take_over = self.restores_service && self.connected_for < TAKEOVER_WINDOW;
         if is_contested && !may_take_over {
             return Ownership::HeldBy(self.stored_address);
@@ -139,14 +140,14 @@ mod tests {
         connects_from: COPY,
         connected_for: TAKEOVER_WINDOW,
         other: Some(OtherProcess { address: ORIGINAL, is_earlier: true }),
-        is_confirmed_clone: false,
+        was_cloned: false,
         restores_service: false,
     };
 
     #[test]
     fn only_a_newly_connected_process_takes_over_a_node_without_a_healthy_instance() {
         assert_eq!(FROM_COPY.decide(), HeldBy(ORIGINAL));
-        assert_eq!(Claim { other: None, is_confirmed_clone: true, ..FROM_COPY }.decide(), HeldBy(ORIGINAL));
+        assert_eq!(Claim { other: None, was_cloned: true, ..FROM_COPY }.decide(), HeldBy(ORIGINAL));
         assert_eq!(Claim { restores_service: true, ..FROM_COPY }.decide(), HeldBy(ORIGINAL));
         assert_eq!(Claim { connected_for: MOVE_DELAY, ..FROM_COPY }.decide(), HeldBy(ORIGINAL));
 

@@ -49,6 +49,26 @@ fn a_copy_at_any_address_cannot_change_the_originals_instances() {
 }
 
 #[test]
+fn the_original_keeps_its_node_while_it_restarts() {
+    let datacenter = Datacenter::form();
+    let mut host = datacenter.add_host("n1", &[]);
+    let client = host.agent.client().with_token(&datacenter.cluster.token);
+    assert_eq!(put(&client, "/v1/agent/service/register", &json!({ "Name": "web" })).status, 200);
+    datacenter.wait_for_health("web", &["passing"]);
+
+    let mut copy = start_copy(&host, &["--advertise-address", "127.0.0.2"]);
+    wait::until("the copy's report to be refused", || wait::holds(copy.log().contains(REFUSAL), || copy.log()));
+    host.agent.kill();
+
+    // A restart makes the copy report immediately.
+    let refusals = copy.log().matches(REFUSAL).count();
+    copy.kill();
+    copy.start(None);
+    wait::until("another refusal", || wait::holds(copy.log().matches(REFUSAL).count() > refusals, || copy.log()));
+    assert!(!datacenter.run("service list web").contains("127.0.0.2"));
+}
+
+#[test]
 #[ignore = "run by .ci/full slow"]
 fn a_copy_that_leaves_does_not_remove_the_original() {
     let datacenter = Datacenter::form();
