@@ -36,6 +36,22 @@ pub struct ClientHost {
     pub previous_serial_number: Option<String>,
 }
 
+impl ClientHost {
+    pub const ID_DIGITS: usize = 12;
+
+    pub fn is_valid_id(text: &str) -> bool {
+        text.len() == Self::ID_DIGITS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    }
+
+    /// Splits a certificate's slot into the requested slot, and the host ID if the server has appended one.
+    pub fn split_slot(slot: &str) -> (&str, Option<&str>) {
+        match slot.rsplit_once(':') {
+            Some((requested, id)) if Self::is_valid_id(id) => (requested, Some(id)),
+            _ => (slot, None),
+        }
+    }
+}
+
 /// Halts or resumes certificate issuance.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]

@@ -21,7 +21,6 @@ use sha2::{Digest as _, Sha256};
 use super::ServiceError;
 use crate::{agent_feed::party_reports, context::ServerContext, reconciler::propose};
 
-const HOST_ID_DIGITS: usize = 12;
 /// The length of the digest that replaces a slot which has no room for a host's ID.
 const SLOT_DIGEST_DIGITS: usize = 32;
 
@@ -35,9 +34,10 @@ impl Host {
     /// Returns `None` below the feature level, so that servers of both releases use the same slots and names.
     pub fn parse(state: &State, host: Option<&ClientHost>) -> Result<Option<Self>, ServiceError> {
         let Some(host) = host else { return Ok(None) };
-        if !is_host_id(&host.id) {
+        if !ClientHost::is_valid_id(&host.id) {
             return Err(ServiceError::Invalid(format!(
-                "Host.ID must be {HOST_ID_DIGITS} lowercase hexadecimal digits"
+                "Host.ID must be {} lowercase hexadecimal digits",
+                ClientHost::ID_DIGITS
             )));
         }
 
@@ -125,7 +125,7 @@ pub fn complete_program_id(state: &State, id: SubscriberId) -> Result<Subscriber
     let prefix = format!("{id}:");
     let programs = state.roots().parties().programs_with_prefix(prefix.clone());
     let mut matching = programs.filter_map(|party| match &party.id {
-        PartyId::Program(candidate) if is_host_id(&candidate.0[prefix.len()..]) => Some(candidate),
+        PartyId::Program(candidate) if ClientHost::is_valid_id(&candidate.0[prefix.len()..]) => Some(candidate),
         _ => None,
     });
 
@@ -139,17 +139,12 @@ pub fn complete_program_id(state: &State, id: SubscriberId) -> Result<Subscriber
     }
 }
 
-fn is_host_id(text: &str) -> bool {
-    text.len() == HOST_ID_DIGITS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-}
-
 fn with_host_id(name: &str, host_id: &str) -> String {
     format!("{name}:{host_id}")
 }
 
 fn host_id_in(slot: &str) -> Option<&str> {
-    let (_, suffix) = slot.rsplit_once(':')?;
-    is_host_id(suffix).then_some(suffix)
+    ClientHost::split_slot(slot).1
 }
 
 fn slot_on_host(requested: &str, host_id: &str) -> String {

@@ -9,7 +9,7 @@ use carrack_authority::{
 use carrack_client::{
     Response,
     ca::{
-        CaRoot, CaStatus, CompromisedEntry, OpenWait, OpenWaitState, PendingActivationEntry, RotationEntry,
+        CaRoot, CaStatus, ClientHost, CompromisedEntry, OpenWait, OpenWaitState, PendingActivationEntry, RotationEntry,
         ServerRootEntry, UnattendedEntry, WaitKind, describe_phase,
     },
     endpoints,
@@ -64,7 +64,8 @@ fn replacement_advice(leaf: &UnattendedEntry, names: ServiceNameFormat) -> Strin
         _ => return "requesting a new certificate".into(),
     };
 
-    match leaf.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
+    let (slot, _) = ClientHost::split_slot(&leaf.slot);
+    match slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
         Some((host, directory)) => {
             let service = names.format(service.as_str());
             let command = format!("carrack leaf get {service} --out {}", shell_quote(directory));
@@ -169,14 +170,16 @@ pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<S
 
         let absent_holder = leaf.removed_holder.as_ref().or(leaf.disconnected_holder.as_ref());
         if let Some(agent) = absent_holder.and_then(|holder| holder.strip_prefix("agent ")) {
-            let condition = if leaf.removed_holder.is_some() { "removed" } else { "disconnected" };
+            let is_removed = leaf.removed_holder.is_some();
+            let (condition, remedy) =
+                if is_removed { ("removed", "join it again") } else { ("disconnected", "start it") };
             let agent = visible(agent);
             let datacenter =
                 leaf.datacenter.as_deref().map(|name| format!(" --dc {}", visible(name))).unwrap_or_default();
 
             return format!(
                 "  the {condition} agent {agent} holds a certificate for {identity} (serial {serial}), which expires \
-                 {}; start it. If its host is destroyed, run `carrack ca dismiss --party agent/{agent} --gone{datacenter}`",
+                 {}; {remedy}. If its host is destroyed, run `carrack ca dismiss --party agent/{agent} --gone{datacenter}`",
                 visible(&leaf.not_after)
             );
         }

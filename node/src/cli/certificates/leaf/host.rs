@@ -8,7 +8,6 @@ use carrack_client::ca::ClientHost;
 use network_interface::{NetworkInterface, NetworkInterfaceConfig};
 use sha2::{Digest as _, Sha256};
 
-const HOST_ID_DIGITS: usize = 12;
 /// systemd writes 33 bytes.
 const MACHINE_ID_BYTES_MAX: usize = 1024;
 
@@ -45,7 +44,7 @@ pub(super) fn name_with_host(name: &str) -> String {
 /// Hashes the facts, because a machine ID is confidential.
 fn host_id(facts: &[u8]) -> String {
     let digest = Sha256::new_with_prefix("carrack host ID").chain_update(facts).finalize();
-    format!("{digest:x}")[..HOST_ID_DIGITS].to_owned()
+    format!("{digest:x}")[..ClientHost::ID_DIGITS].to_owned()
 }
 
 /// Returns the MAC address of the first interface with an IP address. Bridges and tunnels are created after that one.
