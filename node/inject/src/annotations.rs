@@ -41,6 +41,8 @@ const SUPPORTED: [&str; 10] = [
 
 /// The full name of the annotation that passes the configured CA certificates to the agent.
 pub(crate) const SERVER_CA_KEY: &str = "carrack.internal/server-ca";
+/// The full name of the annotation that makes the proxy connect to the application only on loopback.
+pub(crate) const FORWARD_TO_KEY: &str = "carrack.internal/forward-to";
 /// Consul's injector skips a pod with any status, and its endpoints controller registers only the status `injected`.
 const INJECTED_STATUS: &str = "carrack";
 
@@ -55,6 +57,7 @@ pub(crate) struct Annotations {
     pub(crate) port: Option<PortSelector>,
     pub(crate) upstreams: Vec<Upstream>,
     pub(crate) proxy_resources: Resources,
+    pub(crate) forwards_to_localhost: bool,
 }
 
 pub(crate) enum PortSelector {
@@ -84,6 +87,7 @@ impl Annotations {
                 cpu: parse_allocation(map, &settings.resources.cpu, CPU_REQUEST, CPU_LIMIT)?,
                 memory: parse_allocation(map, &settings.resources.memory, MEMORY_REQUEST, MEMORY_LIMIT)?,
             },
+            forwards_to_localhost: opts_out(map, FORWARD_TO_KEY, ["pod", "localhost"])?,
         })
     }
 }
@@ -134,10 +138,24 @@ pub(crate) fn full_name(name: &str) -> String {
 /// Returns an annotation's trimmed text, unless it is empty. In a file, the value can have any type. The JSON text of a
 /// list or an object is invalid for every annotation.
 fn read(map: &Field<'_>, name: &str) -> Option<String> {
-    match &map.value[full_name(name)] {
+    read_key(map, &full_name(name))
+}
+
+fn read_key(map: &Field<'_>, key: &str) -> Option<String> {
+    match &map.value[key] {
         Value::Null => None,
         Value::String(text) => Some(text.trim()).filter(|text| !text.is_empty()).map(String::from),
         other => Some(other.to_string()),
+    }
+}
+
+/// Returns whether one of carrack's own annotations selects the second of its two values. The first is the default.
+fn opts_out(map: &Field<'_>, key: &'static str, [default, opt_out]: [&'static str; 2]) -> Result<bool, InjectError> {
+    match read_key(map, key) {
+        None => Ok(false),
+        Some(text) if text == default => Ok(false),
+        Some(text) if text == opt_out => Ok(true),
+        Some(text) => Err(InjectError::InvalidChoice { key, value: excerpt(&text), default, opt_out }),
     }
 }
 

@@ -17,6 +17,8 @@ const EXCERPT_CHARACTERS_MAX: usize = 80;
 pub enum InjectError {
     #[error("the annotation {PREFIX}{name} has the invalid value `{value}`; expected {expected}")]
     InvalidAnnotation { name: &'static str, value: String, expected: &'static str },
+    #[error("the annotation {key} has the invalid value `{value}`; expected {default} or {opt_out}")]
+    InvalidChoice { key: &'static str, value: String, default: &'static str, opt_out: &'static str },
     #[error("the annotation {PREFIX}{UPSTREAMS} has too many entries; list at most {UPSTREAMS_MAX} upstreams")]
     TooManyUpstreams,
     #[error(

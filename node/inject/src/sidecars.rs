@@ -37,6 +37,7 @@ const CA_CONFIG_MAP: &str = "carrack-server-ca";
 
 pub(crate) const NAMESPACE_VARIABLE: &str = "POD_NAMESPACE";
 const IP_VARIABLE: &str = "POD_IP";
+const POD_ADDRESSES_VARIABLE: &str = "CARRACK_POD_ADDRESSES";
 
 const IMAGE_BINARY: &str = "/usr/bin/carrack";
 const IMAGE_USER: u32 = 65532;
@@ -98,6 +99,7 @@ impl Sidecars<'_> {
 
     fn agent(&self) -> Value {
         let mut agent = self.base_container(AGENT);
+        agent["env"] = shared_variables().into();
         agent["resources"] = self.settings.resources.to_json();
         agent["ports"] = json!([{"name": AGENT, "containerPort": AGENT_METRICS_PORT}]);
         agent["startupProbe"] = startup_probe("/readyz", AGENT_METRICS_PORT);
@@ -128,6 +130,7 @@ impl Sidecars<'_> {
     fn proxy(&self) -> Value {
         let mut proxy = self.base_container(PROXY);
         proxy["args"] = self.proxy_arguments().into();
+        proxy["env"] = [shared_variables(), self.proxy_variables()].concat().into();
         proxy["resources"] = self.annotations.proxy_resources.to_json();
         proxy["volumeMounts"] = json!([read_only_socket_mount()]);
         // /readyz would deadlock: it waits for the application, which starts only after this probe succeeds.
@@ -175,6 +178,15 @@ impl Sidecars<'_> {
         arguments
     }
 
+    /// Returns the options that are newer than 0.5.0. An image of that release ignores a variable, but refuses a flag.
+    fn proxy_variables(&self) -> Vec<Value> {
+        let mut variables = Vec::new();
+        if self.service_port.is_some() && !self.annotations.forwards_to_localhost {
+            variables.push(pod_field_variable(POD_ADDRESSES_VARIABLE, "status.podIPs"));
+        }
+        variables
+    }
+
     /// Returns the fields that both sidecars share. There is no readiness probe, so a server outage leaves pods ready.
     fn base_container(&self, name: &str) -> Value {
         let mut container = json!({
@@ -184,10 +196,6 @@ impl Sidecars<'_> {
             // Only the image's user can enter the default working directory.
             "workingDir": "/",
             "terminationMessagePolicy": "FallbackToLogsOnError",
-            "env": [
-                {"name": IP_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
-                {"name": NAMESPACE_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}},
-            ],
             "securityContext": {
                 "allowPrivilegeEscalation": false,
                 "capabilities": {"drop": ["ALL"]},
@@ -227,6 +235,14 @@ impl Sidecars<'_> {
             ca_volume,
         ]
     }
+}
+
+fn shared_variables() -> Vec<Value> {
+    vec![pod_field_variable(IP_VARIABLE, "status.podIP"), pod_field_variable(NAMESPACE_VARIABLE, "metadata.namespace")]
+}
+
+fn pod_field_variable(name: &str, field_path: &str) -> Value {
+    json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": field_path}}})
 }
 
 pub(crate) fn read_only_socket_mount() -> Value {

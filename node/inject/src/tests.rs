@@ -41,6 +41,11 @@ impl TestPod {
         self
     }
 
+    fn with_own_annotation(mut self, key: &str, value: &str) -> Self {
+        self.json["metadata"]["annotations"][key] = value.into();
+        self
+    }
+
     fn with_spec(mut self, key: &str, value: Value) -> Self {
         self.json["spec"][key] = value;
         self
@@ -94,6 +99,10 @@ impl InjectedPod {
     fn proxy_flag(&self, flag: &str) -> Vec<&str> {
         let arguments = self.proxy()["args"].as_array().unwrap();
         arguments.iter().filter_map(|argument| argument.as_str()?.strip_prefix(flag)?.strip_prefix('=')).collect()
+    }
+
+    fn proxy_variable(&self, name: &str) -> Option<&Value> {
+        self.proxy()["env"].as_array().unwrap().iter().find(|variable| variable["name"] == name)
     }
 
     #[track_caller]

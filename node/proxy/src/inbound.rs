@@ -14,12 +14,11 @@ use std::{
 use carrack_authority::spiffe::Name;
 use carrack_base::{
     log,
-    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
+    network::relay::{BoxedRelayStream, RelayListener},
     tls::mesh::MeshPeer,
 };
 use parking_lot::Mutex;
 use tokio::{
-    io::AsyncWriteExt,
     sync::{Semaphore, watch},
     time::sleep,
 };
@@ -28,7 +27,7 @@ use crate::{
     CONNECTIONS_MAX,
     accept::{ConnectionTracker, serve_connections},
     agent::SharedAgent,
-    endpoints::{Endpoints, Selection},
+    application::Application,
     health::{Health, Unavailable},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
@@ -50,7 +49,7 @@ pub(super) struct Inbound {
     agent: SharedAgent,
     service: Name,
     to: String,
-    program: Arc<Endpoints>,
+    application: Application,
     open: Mutex<BTreeMap<u64, Arc<OpenConnection>>>,
     next_number: AtomicU64,
     metrics: Arc<ProxyMetrics>,
@@ -73,17 +72,16 @@ impl Inbound {
     pub(super) fn new(
         agent: SharedAgent,
         service: Name,
-        network: Arc<dyn RelayNetwork>,
+        application: Application,
         to: String,
         metrics: Arc<ProxyMetrics>,
         health: Arc<Health>,
     ) -> Arc<Self> {
-        let program = Endpoints::new(network, &[("", std::slice::from_ref(&to))], Selection::First);
         Arc::new(Self {
             agent,
             service,
             to,
-            program,
+            application,
             open: Mutex::default(),
             next_number: AtomicU64::new(0),
             metrics,
@@ -95,19 +93,8 @@ impl Inbound {
     pub(super) async fn run_health_checks(self: Arc<Self>) {
         tokio::join!(
             self.health.authorization.run(|| self.agent.probe_authorization(&self.service)),
-            self.health.application.run(|| self.probe_application()),
+            self.health.application.run(|| self.application.probe()),
         );
-    }
-
-    async fn probe_application(&self) -> io::Result<()> {
-        let mut connection = self.connect_to_application().await?;
-        // Close without a reset, which the application might log. It is up even if it has already closed its end.
-        let _ = connection.shutdown().await;
-        Ok(())
-    }
-
-    async fn connect_to_application(&self) -> io::Result<BoxedRelayStream> {
-        self.program.connect(|stream, _| std::future::ready(Ok(stream))).await
     }
 
     /// Accepts clients until the future is dropped. Open connections continue after that.
@@ -144,7 +131,7 @@ impl Inbound {
             return Ok(());
         }
 
-        let program = self.connect_to_application().await.inspect_err(|error| {
+        let program = self.application.connect().await.inspect_err(|error| {
             log::warn!(to = self.to, %error, "cannot connect to the application behind this proxy");
             self.health.application.mark_down(error);
         })?;

@@ -11,6 +11,7 @@
 
 mod accept;
 mod agent;
+mod application;
 mod discovery;
 mod endpoints;
 pub mod gateway;
@@ -24,7 +25,13 @@ mod relay;
 mod trust;
 mod upstream;
 
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::Router;
 use carrack_authority::spiffe::Name;
@@ -41,11 +48,12 @@ use tokio::{sync::watch, task::JoinSet, time::sleep};
 use self::{
     accept::ConnectionTracker,
     agent::{AgentClient, ProxyIdentity, SharedAgent},
+    application::Application,
     discovery::Registrar,
     health::{Health, Phase},
     inbound::Inbound,
     metrics::ProxyMetrics,
-    registration::{RegisteredListener, SidecarRegistration},
+    registration::{ApplicationCheck, RegisteredListener, SidecarRegistration},
     upstream::{Outbound, QueryRouter, RouteBuilder, RouteSource},
 };
 pub use self::{
@@ -70,6 +78,8 @@ pub struct ProxyOptions {
     pub namespace: Option<Name>,
     /// The listen address for other services, and the `host:port` of the local program.
     pub inbound: Option<(SocketAddr, String)>,
+    /// The addresses of the proxy's pod, on which it tries the local program's port first.
+    pub pod_addresses: Vec<IpAddr>,
     /// Registers the inbound listener in the catalog.
     pub registration: Option<RegistrationOptions>,
     /// The services that local programs reach through the proxy.
@@ -225,7 +235,7 @@ impl Proxy {
         let inbound = Inbound::new(
             self.agent.clone(),
             service.clone(),
-            self.network.clone(),
+            Application::new(self.network.clone(), &to, &self.options.pod_addresses),
             to,
             self.metrics.clone(),
             self.health.clone(),
@@ -260,7 +270,8 @@ impl Proxy {
         let (Some(options), Some(registrar)) = (&self.options.registration, &self.registrar) else { return Ok(()) };
         let settings = options.validate(self.options.inbound.as_ref())?;
 
-        let registration = SidecarRegistration::new(service, settings, self.network.clone(), self.health.clone());
+        let check = ApplicationCheck::new(&self.network, &settings, &self.options.pod_addresses);
+        let registration = SidecarRegistration::new(service, &settings, check, self.health.clone());
         self.registration_task.spawn(registration.run(registrar.clone()));
         Ok(())
     }

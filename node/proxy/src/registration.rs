@@ -7,16 +7,16 @@ mod options;
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{catalog::CheckStatus, spiffe::Name};
-use carrack_base::{log, network::relay::RelayNetwork};
+use carrack_base::log;
 use carrack_proto::catalog::Registration;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
-use self::check::{ApplicationCheck, CheckResult};
+use self::check::CheckResult;
 pub use self::options::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration};
-pub(crate) use self::{listener::RegisteredListener, options::registered_address};
+pub(crate) use self::{check::ApplicationCheck, listener::RegisteredListener, options::registered_address};
 use crate::{discovery::Registrar, health::Health};
 
 /// Interval between the end of one check and the start of the next.
@@ -38,12 +38,10 @@ pub(super) struct SidecarRegistration {
 impl SidecarRegistration {
     pub(super) fn new(
         service: &Name,
-        settings: ValidatedRegistration,
-        network: Arc<dyn RelayNetwork>,
+        settings: &ValidatedRegistration,
+        check: ApplicationCheck,
         health: Arc<Health>,
     ) -> Self {
-        let check = ApplicationCheck::new(network, settings.application, settings.check);
-
         let mut template = Registration {
             service: service.to_string(),
             address: settings.address.map(|address| address.to_string()),

@@ -39,6 +39,10 @@ pub struct ProxyArgs {
     /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
     pub mesh: MeshArgs,
+    /// Address of this pod, on which the proxy tries the port of --to first, so that the application sees no loopback
+    /// client; may be repeated
+    #[arg(long = "pod-address", value_name = "IP", env = "CARRACK_POD_ADDRESSES", value_delimiter = ',')]
+    pub pod_addresses: Vec<IpAddr>,
     /// Register the service in the catalog while the proxy runs, so that other proxies find it by name
     #[arg(long)]
     pub register: bool,
@@ -144,6 +148,7 @@ impl ProxyArgs {
             service: self.service.as_ref().map(|service| service.resolve_in(selection)).transpose()?,
             namespace: selection.non_default().cloned(),
             inbound,
+            pod_addresses: self.pod_addresses.clone(),
             registration,
             upstreams: self.mesh.resolve_upstreams(selection)?,
             socket: self.mesh.socket(environment)?,

@@ -122,6 +122,7 @@ fn outbound_options(service: &Service, upstreams: Vec<Upstream>) -> ProxyOptions
         service: Some(service_name(&service.name)),
         namespace: None,
         inbound: None,
+        pod_addresses: Vec::new(),
         registration: None,
         upstreams,
         socket: SOCKET.into(),

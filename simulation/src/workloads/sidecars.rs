@@ -63,6 +63,7 @@ async fn run_proxy(shared: &RunContext, host: &AgentHost) {
             service: None,
             namespace: None,
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), APPLICATION_ADDRESS.into())),
+            pod_addresses: Vec::new(),
             registration: Some(RegistrationOptions { address: Some(turmoil::lookup(host.host.as_str())), check: None }),
             upstreams: Vec::new(),
             socket: SOCKET.into(),

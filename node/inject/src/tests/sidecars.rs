@@ -1,7 +1,7 @@
 //! The injected containers and volumes, and pods that cannot run them.
 
 use super::*;
-use crate::{AddOperation, annotations::UPSTREAMS};
+use crate::{AddOperation, annotations::{FORWARD_TO_KEY, UPSTREAMS}};
 
 #[test]
 fn an_operation_serializes_as_json_patch() {
@@ -92,4 +92,18 @@ fn host_network_windows_and_reserved_names_are_refused() {
         let message = pod().with_spec(key, value).refusal().to_string();
         assert!(message.contains(cause), "{message}");
     }
+}
+
+#[test]
+fn the_proxy_gets_the_pods_addresses_unless_the_pod_opts_out() {
+    let forwarding_to = |target| pod().with_own_annotation(FORWARD_TO_KEY, target);
+
+    for pod in [pod(), forwarding_to("pod")] {
+        let injected = pod.inject();
+        let source = &injected.proxy_variable("CARRACK_POD_ADDRESSES").unwrap()["valueFrom"]["fieldRef"];
+        assert_eq!(source["fieldPath"], "status.podIPs");
+    }
+
+    assert_eq!(forwarding_to("localhost").inject().proxy_variable("CARRACK_POD_ADDRESSES"), None);
+    assert!(forwarding_to("127.0.0.1").refusal().to_string().ends_with("expected pod or localhost"));
 }

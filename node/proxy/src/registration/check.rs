@@ -1,6 +1,6 @@
 //! The health check of a registered application: a TCP connection, or an HTTP GET of which only the status counts.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use carrack_authority::catalog::{CheckKind, CheckStatus};
 use carrack_base::network::relay::RelayNetwork;
@@ -9,8 +9,11 @@ use tokio::{
     time::timeout,
 };
 
-use super::CheckUrl;
-use crate::endpoints::{Endpoints, Selection, within_timeout};
+use super::{CheckUrl, ValidatedRegistration};
+use crate::{
+    application::{Application, close},
+    endpoints::within_timeout,
+};
 
 /// Maximum number of bytes that are read from a response.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
@@ -24,57 +27,58 @@ pub(super) struct CheckResult {
     pub(super) output: String,
 }
 
-pub(super) struct ApplicationCheck {
-    /// The `host:port` that the check connects to.
+pub(crate) struct ApplicationCheck {
+    /// The `host:port` of the service.
     address: String,
-    endpoints: Arc<Endpoints>,
-    url: Option<CheckUrl>,
+    application: Application,
+    http: Option<(CheckUrl, Application)>,
 }
 
 impl ApplicationCheck {
-    pub(super) fn new(network: Arc<dyn RelayNetwork>, application: String, url: Option<CheckUrl>) -> Self {
-        let address = url.as_ref().map_or(application, |url| url.address.clone());
-        let endpoints = Endpoints::new(network, &[("", std::slice::from_ref(&address))], Selection::First);
-        Self { address, endpoints, url }
+    pub(crate) fn new(network: &Arc<dyn RelayNetwork>, settings: &ValidatedRegistration, pod_ips: &[IpAddr]) -> Self {
+        let port_at = |address: &str| Application::new(network.clone(), address, pod_ips);
+        let http = settings.check.as_ref().map(|url| (url.clone(), port_at(&url.address)));
+
+        Self { address: settings.application.clone(), application: port_at(&settings.application), http }
     }
 
     pub(super) fn kind(&self) -> CheckKind {
-        if self.url.is_some() { CheckKind::Http } else { CheckKind::Tcp }
+        if self.http.is_some() { CheckKind::Http } else { CheckKind::Tcp }
     }
 
     pub(super) async fn run(&self) -> CheckResult {
-        let allows_redirects = self.url.as_ref().is_some_and(|url| url.allows_redirects);
-        let (status, detail) = match within_timeout(self.probe()).await {
-            Ok(None) => (CheckStatus::Passing, "connected".into()),
-            Ok(Some(code @ 300..=399)) if allows_redirects => (CheckStatus::Passing, format!("status {code}")),
-            Ok(Some(code)) => (status_for(code), format!("status {code}")),
+        let Some((url, application)) = &self.http else { return self.check_port().await };
+
+        let (status, detail) = match within_timeout(request_status(url, application)).await {
+            Ok(code @ 300..=399) if url.allows_redirects => (CheckStatus::Passing, format!("status {code}")),
+            Ok(code) => (status_for(code), format!("status {code}")),
             Err(error) => (CheckStatus::Critical, error.to_string()),
         };
-
-        let protocol = if self.url.is_some() { "HTTP" } else { "TCP" };
-        CheckResult { status, output: format!("{protocol} check of {}: {detail}", self.address) }
+        CheckResult { status, output: format!("HTTP check of {}: {detail}", url.address) }
     }
 
-    /// Returns the response's status code, or `None` for a TCP check.
-    async fn probe(&self) -> io::Result<Option<u16>> {
-        let mut connection = self.endpoints.connect(|stream, _| std::future::ready(Ok(stream))).await?;
-
-        let mut code = None;
-        if let Some(url) = &self.url {
-            connection.write_all(request_for(url).as_bytes()).await?;
-            connection.flush().await?;
-
-            let mut response = BufReader::new((&mut connection).take(RESPONSE_BYTES_MAX));
-            code = Some(read_final_status(&mut response).await?);
-
-            // Closing with unread data would send a reset. The result does not depend on that data.
-            let _ = timeout(DISCARD_TIMEOUT, copy_buf(&mut response, &mut sink())).await;
-        }
-
-        // Close without a reset, which the application might log. It may already have closed its end.
-        let _ = connection.shutdown().await;
-        Ok(code)
+    /// Checks only that the service's port accepts connections.
+    pub(super) async fn check_port(&self) -> CheckResult {
+        let (status, detail) = match within_timeout(self.application.probe()).await {
+            Ok(()) => (CheckStatus::Passing, "connected".into()),
+            Err(error) => (CheckStatus::Critical, error.to_string()),
+        };
+        CheckResult { status, output: format!("TCP check of {}: {detail}", self.address) }
     }
+}
+
+async fn request_status(url: &CheckUrl, application: &Application) -> io::Result<u16> {
+    let mut connection = application.connect().await?;
+    connection.write_all(request_for(url).as_bytes()).await?;
+    connection.flush().await?;
+
+    let mut response = BufReader::new((&mut connection).take(RESPONSE_BYTES_MAX));
+    let code = read_final_status(&mut response).await?;
+
+    // Closing with unread data would send a reset. The result does not depend on that data.
+    let _ = timeout(DISCARD_TIMEOUT, copy_buf(&mut response, &mut sink())).await;
+    close(connection).await;
+    Ok(code)
 }
 
 fn request_for(CheckUrl { address, path_and_query, .. }: &CheckUrl) -> String {

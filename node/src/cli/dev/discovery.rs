@@ -108,6 +108,7 @@ fn proxy_options(socket: &Path, service: &str) -> ProxyOptions {
         service: Some(sample_name(service)),
         namespace: None,
         inbound: None,
+        pod_addresses: Vec::new(),
         registration: None,
         upstreams: Vec::new(),
         socket: socket.to_owned(),

@@ -92,6 +92,7 @@ impl ProxyRoute {
             service: Some(name(&self.source)),
             namespace: None,
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), format!("127.0.0.1:{PROGRAM_PORT}"))),
+            pod_addresses: Vec::new(),
             registration: None,
             upstreams: vec![upstream, revoked],
             socket: SOCKET.into(),
