@@ -28,8 +28,8 @@ pub use self::{
     error::{InjectError, PortOwner},
     injection::{AddOperation, Injection},
     settings::{
-        DEFAULT_AUTH_METHOD, DEFAULT_SERVER_URL, DEFAULT_SERVICE_NAME, SettingProblem, Settings, SettingsError,
-        SettingsInput,
+        DEFAULT_AUTH_METHOD, DEFAULT_SERVER_URL, DEFAULT_SERVICE_NAME, DEFAULT_TOKEN_AUDIENCE, SettingProblem,
+        Settings, SettingsError, SettingsInput,
     },
 };
 

@@ -19,15 +19,18 @@ use crate::{
 pub const DEFAULT_SERVER_URL: &str = "https://carrack.carrack.svc:8501";
 /// The auth method that the chart creates.
 pub const DEFAULT_AUTH_METHOD: &str = "kubernetes";
+/// The default of the servers' `inject.token_audience`.
+pub const DEFAULT_TOKEN_AUDIENCE: &str = "carrack";
 /// The names that the chart's binding rule assigns.
 pub const DEFAULT_SERVICE_NAME: &str = "{name}.{namespace}";
 
 const IMAGE_BYTES_MAX: usize = 512;
+const AUDIENCE_BYTES_MAX: usize = 256;
 /// The certificates are copied to an annotation, and Kubernetes limits a pod's annotations to 256 KiB in total.
 const CA_PEM_BYTES_MAX: usize = 64 * 1024;
 const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
 
-/// Unvalidated settings. `None` selects the default, and so does an empty string, except in `ca_pem`.
+/// Unvalidated settings. `None` selects the default, and so does an empty string, except in `token_audience` and `ca_pem`.
 #[derive(Clone, Debug, Default)]
 pub struct SettingsInput {
     /// The sidecars' image, whose entrypoint must be `/usr/bin/carrack`.
@@ -35,6 +38,8 @@ pub struct SettingsInput {
     pub image_pull_policy: Option<String>,
     pub server_url: Option<String>,
     pub auth_method: Option<String>,
+    /// An empty audience means the API server's own.
+    pub token_audience: Option<String>,
     /// A template with `{name}`, and optionally `{namespace}`.
     pub service_name: Option<String>,
     pub cpu_request: Option<String>,
@@ -52,6 +57,7 @@ pub struct Settings {
     pub(crate) image_pull_policy: Option<String>,
     pub(crate) server_url: String,
     pub(crate) auth_method: Name,
+    pub(crate) token_audience: Option<String>,
     pub(crate) service_name: ServiceNameTemplate,
     pub(crate) resources: Resources,
     pub(crate) ca_pem: Option<String>,
@@ -101,6 +107,7 @@ impl TryFrom<SettingsInput> for Settings {
             image_pull_policy: non_empty(&input.image_pull_policy).map(parse_pull_policy).transpose()?,
             server_url: parse_server_url(non_empty(&input.server_url).unwrap_or(DEFAULT_SERVER_URL))?,
             auth_method: parse_auth_method(non_empty(&input.auth_method).unwrap_or(DEFAULT_AUTH_METHOD))?,
+            token_audience: parse_audience(input.token_audience.as_deref().unwrap_or(DEFAULT_TOKEN_AUDIENCE))?,
             service_name: parse_service_name(non_empty(&input.service_name).unwrap_or(DEFAULT_SERVICE_NAME))?,
             resources: parse_resources(&input).map_err(SettingsError::from_allocation)?,
             ca_pem: input.ca_pem.as_deref().map(parse_ca_pem).transpose()?,
@@ -157,6 +164,16 @@ fn is_host_with_optional_port(text: &str) -> bool {
 fn parse_auth_method(text: &str) -> Result<Name, SettingsError> {
     let expected = "the name of an auth method, such as kubernetes";
     Name::parse("auth method", text).map_err(|_| SettingsError::malformed("auth_method", expected))
+}
+
+fn parse_audience(text: &str) -> Result<Option<String>, SettingsError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    if !is_token(text, "._-/:", AUDIENCE_BYTES_MAX) {
+        return Err(SettingsError::malformed("token_audience", "a name or a URL, such as carrack, or an empty value"));
+    }
+    Ok(Some(text.into()))
 }
 
 fn parse_service_name(text: &str) -> Result<ServiceNameTemplate, SettingsError> {

@@ -41,7 +41,10 @@ const POD_ADDRESSES_VARIABLE: &str = "CARRACK_POD_ADDRESSES";
 
 const IMAGE_BINARY: &str = "/usr/bin/carrack";
 const IMAGE_USER: u32 = 65532;
-const TOKEN_TTL_SECONDS: u32 = 3600;
+/// Kubernetes' minimum. After its service account was recreated, a pod needs its next token to log in.
+const TOKEN_TTL_SECONDS: u32 = 600;
+/// Without an audience, the token is the same as in 0.5.0.
+const API_TOKEN_TTL_SECONDS: u32 = 3600;
 /// The proxy would otherwise start one thread for each of the node's cores.
 const PROXY_THREADS: u32 = 2;
 
@@ -218,7 +221,11 @@ impl Sidecars<'_> {
     }
 
     fn volumes(&self) -> Vec<Value> {
-        let token = json!({"serviceAccountToken": {"path": TOKEN_FILE, "expirationSeconds": TOKEN_TTL_SECONDS}});
+        // Each login sends this token to the servers, so it should not be valid for the Kubernetes API.
+        let token = match &self.settings.token_audience {
+            Some(audience) => json!({"path": TOKEN_FILE, "audience": audience, "expirationSeconds": TOKEN_TTL_SECONDS}),
+            None => json!({"path": TOKEN_FILE, "expirationSeconds": API_TOKEN_TTL_SECONDS}),
+        };
 
         let ca_volume = if self.settings.ca_pem.is_some() {
             let source = json!({"fieldPath": format!("metadata.annotations['{SERVER_CA_KEY}']")});
@@ -231,7 +238,7 @@ impl Sidecars<'_> {
         vec![
             json!({"name": SOCKET_VOLUME, "emptyDir": {"medium": "Memory"}}),
             json!({"name": DATA_VOLUME, "emptyDir": {"medium": "Memory"}}),
-            json!({"name": TOKEN_VOLUME, "projected": {"sources": [token]}}),
+            json!({"name": TOKEN_VOLUME, "projected": {"sources": [{"serviceAccountToken": token}]}}),
             ca_volume,
         ]
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use carrack_base::input_file;
 use carrack_inject::{
-    DEFAULT_AUTH_METHOD, DEFAULT_SERVER_URL, DEFAULT_SERVICE_NAME, Settings, SettingsInput,
+    DEFAULT_AUTH_METHOD, DEFAULT_SERVER_URL, DEFAULT_SERVICE_NAME, DEFAULT_TOKEN_AUDIENCE, Settings, SettingsInput,
     manifest::{self, INPUT_BYTES_MAX},
 };
 use clap::Args;
@@ -31,6 +31,9 @@ pub struct InjectArgs {
     /// Kubernetes auth method with which pods log in
     #[arg(long, value_name = "NAME", default_value = DEFAULT_AUTH_METHOD)]
     auth_method: String,
+    /// Audience of the agent's token, as in the servers' inject.token_audience; empty for servers before 0.6.0
+    #[arg(long, value_name = "AUDIENCE", default_value = DEFAULT_TOKEN_AUDIENCE)]
+    token_audience: String,
     /// Form of the service names that the auth method's binding rule grants
     #[arg(long, value_name = "PATTERN", default_value = DEFAULT_SERVICE_NAME)]
     service_name: String,
@@ -72,6 +75,7 @@ impl InjectArgs {
             image_pull_policy: self.image_pull_policy.clone(),
             server_url: Some(self.server_url.clone()),
             auth_method: Some(self.auth_method.clone()),
+            token_audience: Some(self.token_audience.clone()),
             service_name: Some(self.service_name.clone()),
             cpu_request: self.cpu_request.clone(),
             cpu_limit: self.cpu_limit.clone(),

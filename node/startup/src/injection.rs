@@ -53,6 +53,7 @@ pub(super) async fn load_settings(config: &Config) -> Result<Option<Settings>, I
         image_pull_policy: inject.image_pull_policy,
         server_url: inject.server_url,
         auth_method: Some(inject.auth_method.to_string()),
+        token_audience: Some(inject.token_audience.unwrap_or_default()),
         service_name: inject.service_name,
         cpu_request: inject.cpu_request,
         cpu_limit: inject.cpu_limit,

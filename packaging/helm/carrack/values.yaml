@@ -177,6 +177,8 @@ injector:
   resources: {}
   # How a name in an annotation becomes a service name. Default: "{name}.{namespace}", as in auth.defaultBindingRule.
   serviceName: ""
+  # The audience of the sidecars' tokens. With "", they are also valid for the Kubernetes API.
+  tokenAudience: carrack
   # Only for servers with --https-cert-file: that certificate's CA as PEM, for the API server and the sidecars.
   caBundle: ""
   # The networks from which the API server calls the webhook. Required if networkPolicy.clients is set.

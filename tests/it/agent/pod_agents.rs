@@ -141,3 +141,26 @@ async fn assert_shared_resources_are_limited(pod: &mut AgentClient) {
     }
     assert!(streams.into_iter().any(|stream| stream.is_err_and(|refusal| refusal.code() == Code::ResourceExhausted)));
 }
+
+#[test]
+fn the_injected_audience_is_accepted_only_from_enrolled_pods() {
+    let setup = Setup::new();
+    for method in ["kubernetes", "other"] {
+        setup.bind(method, "service", "web");
+    }
+    setup.kubernetes.create_account("bank", "web");
+
+    let status = |method: &str, namespace: &str, audiences: &[&str]| {
+        let body = json!({ "AuthMethod": method, "BearerToken": setup.kubernetes.token(namespace, "web", audiences) });
+        let response = setup.cluster.any().client().send("POST", "/v1/acl/login", Some(&body));
+        response.expect("the server did not respond").status
+    };
+
+    assert_eq!(status("kubernetes", "shop", &["carrack"]), 200);
+    assert_eq!(status("kubernetes", "shop", &[]), 200);
+    assert_eq!(status("kubernetes", "bank", &[]), 200);
+
+    assert_eq!(status("kubernetes", "shop", &["vault"]), 403);
+    assert_eq!(status("kubernetes", "bank", &["carrack"]), 403);
+    assert_eq!(status("other", "shop", &["carrack"]), 403);
+}

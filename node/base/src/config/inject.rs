@@ -20,6 +20,8 @@ pub struct InjectConfig {
     pub namespaces: BTreeSet<String>,
     /// The only auth method that admits pod agents. It identifies the cluster that `namespaces` belong to.
     pub auth_method: Name,
+    /// The audience of the injected agents' tokens. `None` means the API server's own.
+    pub token_audience: Option<String>,
     /// The sidecars' image. If `None`, this server does not serve the webhook.
     pub image: Option<String>,
     pub image_pull_policy: Option<String>,
@@ -48,6 +50,7 @@ impl InjectConfig {
 
         Some(Self {
             namespaces: namespaces.unwrap_or_default(),
+            token_audience: read_text(reader, "inject.token_audience"),
             image: read_text(reader, "inject.image"),
             image_pull_policy: read_text(reader, "inject.image_pull_policy"),
             server_url: read_text(reader, "inject.server_url"),

@@ -83,6 +83,11 @@ impl Key {
         self.form == SWITCH
     }
 
+    /// Returns `true` if an empty value is an error. Otherwise it means that the setting has no value.
+    pub(super) fn needs_value(&self) -> bool {
+        !self.default.is_empty() && self.form != AUDIENCE
+    }
+
     /// Returns `true` if the setting accepts several values. They are given as a repeated flag, a TOML array, or one
     /// string delimited by [`SEPARATOR`].
     pub fn is_list(&self) -> bool {
@@ -100,6 +105,8 @@ pub(super) const ADDRESSES: &str = "HOST[:PORT]";
 pub(super) const NAMES: &str = "NAME_OR_IP";
 /// The value placeholder of a list of Kubernetes namespaces.
 const NAMESPACES: &str = "NAMESPACE";
+/// The value placeholder of a token's audience, which may be empty.
+const AUDIENCE: &str = "AUDIENCE";
 /// The form of a list of cgroup paths.
 const CGROUPS: &str = "CGROUP";
 /// The value placeholder of a list of IP networks.
@@ -113,16 +120,18 @@ pub const SEPARATOR: &str = ",";
 pub const LOG_VARIABLE: &str = "CARRACK_LOG";
 
 /// `CARRACK_*` environment variables that are not settings, and that the CLI reads directly.
-pub const OTHER_VARIABLES: [&str; 12] = [
+pub const OTHER_VARIABLES: [&str; 14] = [
     "CARRACK_AGENT_TOKEN",
     "CARRACK_BOOTSTRAP_SECRET",
     "CARRACK_CACERT",
     "CARRACK_CONFIG",
+    "CARRACK_FOLLOW_POD",
     "CARRACK_FORMAT",
     "CARRACK_HTTP_ADDR",
     "CARRACK_JOIN_PRIMARY_TOKEN",
     "CARRACK_JOIN_TOKEN",
     LOG_VARIABLE,
+    "CARRACK_POD_ADDRESSES",
     "CARRACK_PROBE",
     "CARRACK_TLS_SERVER_NAME",
     "CARRACK_TOKEN",
@@ -285,6 +294,9 @@ keys! {
         "Kubernetes namespace whose pods may join as restricted agents (carrack agent --sidecar); may be repeated";
     "inject.auth_method", "inject-auth-method", "NAME", "kubernetes":
         "Auth method of type kubernetes with which the pods of inject.namespaces log in";
+    "inject.token_audience", "inject-token-audience", AUDIENCE, "carrack":
+        "Audience of the injected agents' tokens, which inject.auth_method accepts from enrolled pods; empty: the \
+         Kubernetes API's audience";
     "inject.image", "inject-image", "IMAGE", "":
         "Container image of the injected sidecars; enables the admission webhook on listen.https";
     "inject.image_pull_policy", "inject-image-pull-policy", "Always|IfNotPresent|Never", "":

@@ -122,7 +122,7 @@ impl Reader {
     /// Records a problem for each setting that needs a value but was set to an empty string.
     pub(super) fn report_empty_values(&mut self) {
         let empty = self.settings.iter().filter(|(_, setting)| setting.value.is_empty()).map(|(name, _)| *name);
-        let needed: Vec<&'static str> = empty.filter(|name| !self.definition(name).default.is_empty()).collect();
+        let needed: Vec<&'static str> = empty.filter(|name| self.definition(name).needs_value()).collect();
         for name in needed {
             let remedy =
                 format!("set a value, or remove the setting to use the default {}", self.definition(name).default);

@@ -78,6 +78,7 @@ impl Config {
             "linkerd.auth_method" => self.linkerd.auth_method.as_ref().and_then(|method| text(method)),
             "inject.namespaces" => names(&Vec::from_iter(self.inject.namespaces.iter().cloned())),
             "inject.auth_method" => text(&self.inject.auth_method),
+            "inject.token_audience" => text(&self.inject.token_audience.as_deref().unwrap_or_default()),
             "inject.image" => text(self.inject.image.as_ref()?),
             "inject.image_pull_policy" => text(self.inject.image_pull_policy.as_ref()?),
             "inject.server_url" => text(self.inject.server_url.as_ref()?),

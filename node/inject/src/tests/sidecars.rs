@@ -1,7 +1,10 @@
 //! The injected containers and volumes, and pods that cannot run them.
 
 use super::*;
-use crate::{AddOperation, annotations::{FORWARD_TO_KEY, UPSTREAMS}};
+use crate::{
+    AddOperation,
+    annotations::{FORWARD_TO_KEY, UPSTREAMS},
+};
 
 #[test]
 fn an_operation_serializes_as_json_patch() {
@@ -106,4 +109,16 @@ fn the_proxy_gets_the_pods_addresses_unless_the_pod_opts_out() {
 
     assert_eq!(forwarding_to("localhost").inject().proxy_variable("CARRACK_POD_ADDRESSES"), None);
     assert!(forwarding_to("127.0.0.1").refusal().to_string().ends_with("expected pod or localhost"));
+}
+
+#[test]
+fn the_token_has_its_own_audience_unless_the_setting_is_empty() {
+    let token = |audience: Option<&str>| {
+        let injected = pod().with_settings(|input| input.token_audience = audience.map(Into::into)).inject();
+        injected.json["spec"]["volumes"][2]["projected"]["sources"][0]["serviceAccountToken"].clone()
+    };
+
+    assert_eq!(token(None), json!({"path": "token", "audience": "carrack", "expirationSeconds": 600}));
+    assert_eq!(token(Some("https://ca.test"))["audience"], "https://ca.test");
+    assert_eq!(token(Some("")), json!({"path": "token", "expirationSeconds": 3600}));
 }

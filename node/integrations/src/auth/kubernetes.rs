@@ -422,6 +422,16 @@ fn subject(token: &str) -> Option<String> {
     unverified_claims::<Claims>(token).map(|claims| claims.sub)
 }
 
+/// Returns whether a token names `audience` and no other, without verifying the token.
+pub fn has_only_audience(token: &str, audience: &str) -> bool {
+    #[derive(Deserialize)]
+    struct Claims {
+        aud: Vec<String>,
+    }
+
+    unverified_claims::<Claims>(token).is_some_and(|claims| claims.aud == [audience])
+}
+
 fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
     let payload = token.split('.').nth(1)?;
     let json = URL_SAFE_NO_PAD.decode(payload).ok()?;

@@ -6,6 +6,7 @@
 {{- $namespaces := $injector.namespaces | default list | uniq | sortAlpha }}
 {{- $_ := set $injector "namespaces" $namespaces }}
 {{- $_ := set $injector "webhook" (and (not (empty $namespaces)) (dig "webhook" true $injector)) }}
+{{- $_ := set $injector "tokenAudience" (dig "tokenAudience" "carrack" $injector) }}
 {{- $_ := set $injector "publishesCA" (and $injector.webhook (empty $injector.caBundle)) }}
 
 {{- /* Registered gateways run a pod agent in the release's namespace, where the webhook must not apply. */}}
@@ -26,6 +27,9 @@
 {{- $injector := include "carrack.injector" . | fromJson }}
 {{- range $injector.agentNamespaces }}
 - --inject-namespace={{ . }}
+{{- end }}
+{{- if ne $injector.tokenAudience "carrack" }}
+- {{ printf "--inject-token-audience=%s" $injector.tokenAudience | quote }}
 {{- end }}
 {{- if $injector.hasOwnCA }}
 - --inject-ca-file=/etc/carrack/injector-ca/server-ca.pem

@@ -134,7 +134,14 @@ spec:
         configMap: {name: {{ include "carrack.name" . }}-gateway}
       {{- if $gateway.register }}
       - name: token
-        projected: {sources: [{serviceAccountToken: {path: token}}]}
+        projected:
+          sources:
+          - serviceAccountToken:
+              path: token
+              {{- with $injector.tokenAudience }}
+              audience: {{ quote . }}
+              expirationSeconds: 600
+              {{- end }}
       - name: server-ca
         configMap: {name: {{ ternary (printf "%s-injector-ca" (include "carrack.name" .)) "carrack-server-ca" $injector.hasOwnCA }}}
       - name: data

@@ -9,11 +9,18 @@ use carrack_authority::{
 };
 use carrack_base::{config::InjectConfig, log};
 use carrack_client::acl::LoginRequest;
-use carrack_integrations::auth::kubernetes::account::is_object_name;
+use carrack_integrations::auth::kubernetes::{
+    ReviewedIdentity, account::is_object_name, has_only_audience, settings::Settings,
+};
 
 use super::{
-    authenticate, bearer_token, bind_permissions, dry_run::evaluate_rules, find_method, node_pods::ATTESTED,
-    parse_method_name, pod::local_services, verifier::VerifiedIdentity,
+    authenticate, bearer_token, bind_permissions,
+    dry_run::evaluate_rules,
+    find_method,
+    node_pods::ATTESTED,
+    parse_method_name,
+    pod::local_services,
+    verifier::{VerifiedIdentity, map_kubernetes_error},
 };
 use crate::{
     context::ServerContext,
@@ -80,6 +87,51 @@ pub async fn bound_pod(session: &dyn Session, request: &LoginRequest) -> Result<
 
     log::info!(%pod, node = agent_name.as_str(), "authorized a pod's agent to join");
     Ok((agent_name, pod))
+}
+
+/// Has Kubernetes review a token. Besides its own audiences, `inject.auth_method` accepts `inject.token_audience` from
+/// the pods that may run an agent. Pods with either kind of token therefore keep working.
+pub(super) async fn review_token(
+    server: &ServerContext,
+    method: &Name,
+    settings: &Settings,
+    bearer: &str,
+) -> Result<ReviewedIdentity, ServiceError> {
+    let kubernetes = &server.login.kubernetes;
+    let map_error = |error| map_kubernetes_error(method, &error);
+
+    let Some(audience) = injected_audience(&server.settings.inject, method, settings, bearer) else {
+        return kubernetes.authenticate(method, settings, bearer).await.map_err(map_error);
+    };
+    let with_audience = Settings { audiences: vec![audience.into()], ..settings.clone() };
+    let reviewed = kubernetes.authenticate(method, &with_audience, bearer).await.map_err(map_error)?;
+
+    let pod_uid = &reviewed.bound_pod.pod_uid;
+    if pod_uid.is_empty() {
+        return Err(PodAgentRefusal::UnboundToken.into());
+    }
+
+    // A running pod keeps its login after its namespace has left the mesh.
+    let has_agent = server.replica.state().state.cluster().agent_of_pod(method, pod_uid).is_some();
+    let namespace = &reviewed.account.namespace;
+    if !has_agent && !server.settings.inject.namespaces.contains(namespace) {
+        return Err(PodAgentRefusal::UnlistedNamespace(namespace.clone()).into());
+    }
+    Ok(reviewed)
+}
+
+/// Returns `inject.token_audience` if the token needs it. The claim is unverified, so it only selects the review.
+fn injected_audience<'a>(
+    inject: &'a InjectConfig,
+    method: &Name,
+    settings: &Settings,
+    bearer: &str,
+) -> Option<&'a str> {
+    let audience = inject.token_audience.as_ref()?;
+    if inject.auth_method != *method || settings.audiences.contains(audience) {
+        return None;
+    }
+    has_only_audience(bearer, audience).then_some(audience)
 }
 
 fn check_method(settings: &InjectConfig, method: &Name) -> Result<(), PodAgentRefusal> {

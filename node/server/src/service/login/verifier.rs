@@ -25,6 +25,7 @@ use super::{
     auth_methods::{JWT, read_config},
     kubernetes,
     oidc::{self, email::UNVERIFIED_EMAIL},
+    pod_agent,
     unix::{UNIX, UNIX_VARIABLES},
 };
 use crate::{
@@ -167,11 +168,8 @@ impl Platform {
                 Err(VerifyError::Unavailable(reason)) => Err(ServiceError::PlatformUnavailable(reason)),
             },
             Self::Kubernetes(settings) => {
-                let reviewed = server.login.kubernetes.authenticate(&method.name, settings, bearer).await;
-                Ok(VerifiedIdentity::from_kubernetes(
-                    reviewed.map_err(|error| map_kubernetes_error(&method.name, &error))?,
-                    settings,
-                ))
+                let reviewed = pod_agent::review_token(server, &method.name, settings, bearer).await?;
+                Ok(VerifiedIdentity::from_kubernetes(reviewed, settings))
             }
             Self::Unix | Self::Oidc(_) => {
                 Err(ServiceError::Internal("this auth method cannot verify a bearer token".into()))

@@ -39,7 +39,7 @@ const ELECTIONS: &str = "followers can start needless elections";
 const LOGINS: &str = "the same proxy is accepted by one server and refused by another";
 const POD_LOGINS: &str = "the same pod agent is admitted by one server and refused by another";
 
-const SHARED: [SharedSetting; 15] = [
+const SHARED: [SharedSetting; 16] = [
     SharedSetting {
         key: "default_intention_policy",
         scope: Scope::Federation,
@@ -111,6 +111,14 @@ const SHARED: [SharedSetting; 15] = [
         scope: Scope::Datacenter,
         effect: POD_LOGINS,
         value: |config| (!config.inject.namespaces.is_empty()).then(|| config.inject.auth_method.to_string()),
+    },
+    SharedSetting {
+        key: "inject.token_audience",
+        scope: Scope::Datacenter,
+        effect: POD_LOGINS,
+        value: |config| {
+            (!config.inject.namespaces.is_empty()).then(|| config.inject.token_audience.clone().unwrap_or_default())
+        },
     },
     SharedSetting {
         key: "raft.heartbeat_interval",
