@@ -8,6 +8,7 @@ mod instance;
 mod node;
 mod outputs;
 mod query;
+pub mod selection;
 mod size;
 mod update;
 mod validation;

@@ -241,6 +241,8 @@ pub const AUTH_METHOD_REPORTS: FeatureLevel = SIXTH;
 pub const CATALOG_DETAILS: FeatureLevel = SIXTH;
 /// The slot and the ID of a program without an agent include the ID of its host, and a program can be renamed.
 pub const HOST_IDS: FeatureLevel = SIXTH;
+/// Servers watch Pods and Services, and report to each pod agent whether its pod is ready and selected.
+pub const POD_STATES: FeatureLevel = SIXTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
