@@ -13,13 +13,15 @@ mod secret;
 mod server;
 pub mod settings;
 pub mod signer;
+mod watch;
 mod webhook;
+pub mod workloads;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use carrack_authority::access::login::KUBERNETES;
-use carrack_authority::{spiffe::Name, text::redacted::Redacted};
+use carrack_authority::{spiffe::Name, text::redacted::Redacted, time::Timestamp};
 use carrack_base::{
     keys::{
         sealed_text::SealedText,
@@ -430,6 +432,16 @@ pub fn has_only_audience(token: &str, audience: &str) -> bool {
     }
 
     unverified_claims::<Claims>(token).is_some_and(|claims| claims.aud == [audience])
+}
+
+/// Returns whether a token's `exp` claim has passed, without verifying the token.
+pub fn has_expired(token: &str, now: Timestamp) -> bool {
+    #[derive(Deserialize)]
+    struct Claims {
+        exp: u64,
+    }
+
+    unverified_claims::<Claims>(token).is_some_and(|claims| claims.exp <= now.seconds())
 }
 
 fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {

@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{KubernetesError, settings::TIMEOUT_MAX};
+use super::{KubernetesError, settings::TIMEOUT_MAX, workloads};
 use crate::auth::{
     endpoint::{RemoteEndpoint, RequestError},
     http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
@@ -30,6 +30,8 @@ const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A Kubernetes API server and its connection pool.
 pub(super) struct ApiServer {
     pub(super) client: Box<dyn ApiClient>,
+    /// A client with a longer timeout, for the watches of Pods and Services.
+    pub(super) watch_client: Box<dyn ApiClient>,
     entropy: Arc<dyn Entropy>,
     in_flight: Semaphore,
     waiting: Semaphore,
@@ -63,10 +65,14 @@ impl ApiServer {
         remote: &RemoteEndpoint,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, KubernetesError> {
-        let client = factory.client(&remote.url, remote.ca.as_deref(), TIMEOUT_MAX);
+        let client_with = |timeout| {
+            let client = factory.client(&remote.url, remote.ca.as_deref(), timeout);
+            client.map_err(|error| KubernetesError::Unavailable(error.to_string()))
+        };
 
         Ok(Self {
-            client: client.map_err(|error| KubernetesError::Unavailable(error.to_string()))?,
+            client: client_with(TIMEOUT_MAX)?,
+            watch_client: client_with(workloads::REQUEST_TIMEOUT)?,
             entropy,
             in_flight: Semaphore::new(CONCURRENT_REQUESTS_MAX),
             waiting: Semaphore::new(WAITING_MAX),
