@@ -1,6 +1,6 @@
 //! The agent's data directory. It stores the agent's identity, its key and certificate, the addresses of its
 //! servers, the revocations that it has received, and the services that are registered over HTTP, with their tokens.
-//! Leaves and all other token data are only kept in memory.
+//! A pod agent also stores its encrypted login. Leaves and all other token data are only kept in memory.
 
 use std::{
     io,
@@ -26,7 +26,7 @@ use carrack_ports::Files;
 use carrack_proto::stored::{self, DecodeError, Kind, Schema};
 use serde::{Deserialize, Serialize};
 
-use crate::{known_revocations::KnownRevocations, services::RegistrationFiles};
+use crate::{known_revocations::KnownRevocations, services::RegistrationFiles, stored_login::LoginFile};
 
 /// The file whose presence shows that the agent has joined.
 pub const AGENT_FILE: &str = "agent.toml";
@@ -198,6 +198,10 @@ impl AgentDirectory {
 
     pub fn registration_files(&self) -> RegistrationFiles {
         RegistrationFiles::new(self.root.clone(), self.files.clone())
+    }
+
+    pub fn login_file(&self) -> LoginFile {
+        LoginFile(self.files.clone())
     }
 
     /// Deletes the agent's identity, so that the agent joins again on its next start.

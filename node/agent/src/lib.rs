@@ -26,5 +26,6 @@ pub mod remote_leaf_source;
 pub mod server_connection;
 pub mod services;
 pub mod state_cache;
+pub mod stored_login;
 pub mod traffic_report;
 pub mod trust_report;

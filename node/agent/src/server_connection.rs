@@ -393,6 +393,7 @@ impl ServerLink {
             next: BUNDLE_SUBSCRIPTION,
             outgoing: VecDeque::new(),
             reported_file_problems: None,
+            reported_login_refusal: None,
             changed_crls: Vec::new(),
             lists: ListReceiver::default(),
         };
@@ -476,6 +477,8 @@ struct Session<'a> {
     outgoing: VecDeque<follow_request::Payload>,
     /// The last `has_file_problems` that was sent on this stream.
     reported_file_problems: Option<bool>,
+    /// The last `is_login_refused` that was sent on this stream.
+    reported_login_refusal: Option<bool>,
     /// The CRLs that have arrived since the last complete set.
     changed_crls: Vec<Crl>,
     lists: ListReceiver,

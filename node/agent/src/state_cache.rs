@@ -7,6 +7,7 @@ mod catalog_watch;
 mod changes;
 mod last_contact;
 mod not_yet_valid;
+mod own_pod;
 mod revoked;
 mod server_time;
 mod updates;
@@ -50,6 +51,7 @@ pub use self::{
     catalog_revision::CatalogRevision,
     catalog_watch::{CATALOG_TOPICS_MAX, CatalogWatch, CatalogWatchError},
     last_contact::LastContact,
+    own_pod::OwnPod,
 };
 use self::{catalog_watch::CatalogTopics, not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
 use crate::{known_revocations::KnownRevocations, trust_report::TrustReport};
@@ -207,6 +209,7 @@ pub struct StateCache {
     files: Arc<LeafFileProblems>,
     crls: CrlSubscriptions,
     programs: Programs,
+    own_pod: OwnPod,
     /// The latest report for the servers. `None` until the first trust bundle has arrived.
     trust_report: watch::Sender<Option<TrustReport>>,
     catalog_revision: watch::Sender<CatalogRevision>,
@@ -230,6 +233,7 @@ impl StateCache {
             files: Arc::default(),
             crls: CrlSubscriptions::default(),
             programs: Programs::default(),
+            own_pod: OwnPod::default(),
             trust_report: watch::Sender::new(None),
             catalog_revision: watch::Sender::new(CatalogRevision::Unknown),
             local_address: Mutex::default(),
@@ -244,6 +248,10 @@ impl StateCache {
     /// Returns the programs that read this agent's certificate files.
     pub const fn programs(&self) -> &Programs {
         &self.programs
+    }
+
+    pub const fn own_pod(&self) -> &OwnPod {
+        &self.own_pod
     }
 
     pub(crate) const fn trust_report(&self) -> &watch::Sender<Option<TrustReport>> {

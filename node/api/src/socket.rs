@@ -21,6 +21,7 @@ mod xds;
 
 use std::{io, path::Path, sync::Arc};
 
+use carrack_agent::stored_login::LoginFile;
 use carrack_base::{
     local_sockets::{Caller, LocalSockets},
     log,
@@ -78,11 +79,12 @@ impl Socket {
         path: &Path,
         authentication: CallerAuthentication,
         api_state: Arc<AgentApiState>,
+        login_file: LoginFile,
         fd_quota: FdQuota,
     ) -> io::Result<Self> {
         let listener =
             Listener::new(sockets.listen(path, authentication.inspection())?, fd_quota, api_state.metrics.clone());
-        let callers = Callers::new(authentication, api_state.link.clone(), api_state.state_cache.clone());
+        let callers = Callers::new(authentication, &api_state, login_file);
         Ok(Self { listener, identities: Arc::new(Identities::new(api_state, callers)) })
     }
 
@@ -98,7 +100,7 @@ impl Socket {
         let authorization = AuthorizationServer::new(Authorization::new(identities.clone()));
         let connections = ConnectionsServer::new(Connections::new(identities.clone()));
         let discovery = DiscoveryServer::new(Discovery::new(identities.clone()));
-        let routes = Routes::new(SpiffeWorkloadApiServer::new(WorkloadApi::new(identities)))
+        let routes = Routes::new(SpiffeWorkloadApiServer::new(WorkloadApi::new(identities.clone())))
             .add_service(connections)
             .add_service(discovery.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(secrets.max_decoding_message_size(REQUEST_BYTES_MAX))
@@ -107,6 +109,7 @@ impl Socket {
 
         let serving = host_server().add_routes(routes).serve_with_incoming(accept(listener));
         tokio::select! {
+            () = identities.callers.maintain_sidecar_login() => {}
             served = serving => if let Err(error) = served {
                 log::error!(%error, "the agent's socket server failed and has stopped");
             },

@@ -2,6 +2,7 @@
 //! gateways. They open their own connections, and never use the streams that authorization needs.
 
 mod deregister;
+mod pod;
 mod query;
 mod registrar;
 mod subscriptions;
@@ -13,6 +14,7 @@ use tonic::{Code, Status};
 
 pub use self::deregister::{DeregisterError, RegistrationSelector, deregister};
 pub(crate) use self::{
+    pod::watch_pod,
     query::{NoQuery, QueryWatcher},
     registrar::{Registrar, Unregistered},
     subscriptions::{EndpointList, Subscription, Subscriptions},

@@ -49,11 +49,11 @@ use self::{
     accept::ConnectionTracker,
     agent::{AgentClient, ProxyIdentity, SharedAgent},
     application::Application,
-    discovery::Registrar,
+    discovery::{Registrar, watch_pod},
     health::{Health, Phase},
     inbound::Inbound,
     metrics::ProxyMetrics,
-    registration::{ApplicationCheck, RegisteredListener, SidecarRegistration},
+    registration::{ApplicationCheck, PodHealth, RegisteredListener, SidecarRegistration},
     upstream::{Outbound, QueryRouter, RouteBuilder, RouteSource},
 };
 pub use self::{
@@ -62,7 +62,10 @@ pub use self::{
     options::{
         ParseUpstreamError, REMOTES_MAX, RemoteGroup, Remotes, SniRequired, Upstream, UpstreamError, UpstreamTarget,
     },
-    registration::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration},
+    registration::{
+        CheckUrl, FollowPod, InvalidCheckUrl, InvalidFollowPod, InvalidRegistration, RegistrationOptions,
+        ValidatedRegistration,
+    },
 };
 
 /// Maximum number of connections per listener. Each takes two file descriptors and about 200 KiB.
@@ -270,8 +273,14 @@ impl Proxy {
         let (Some(options), Some(registrar)) = (&self.options.registration, &self.registrar) else { return Ok(()) };
         let settings = options.validate(self.options.inbound.as_ref())?;
 
+        let pod = options.follow_pod.map(|mode| {
+            let (sender, states) = watch::channel(None);
+            self.tasks.spawn(watch_pod(self.agent.socket().clone(), sender));
+            PodHealth::new(mode, states)
+        });
+
         let check = ApplicationCheck::new(&self.network, &settings, &self.options.pod_addresses);
-        let registration = SidecarRegistration::new(service, &settings, check, self.health.clone());
+        let registration = SidecarRegistration::new(service, &settings, check, pod, self.health.clone());
         self.registration_task.spawn(registration.run(registrar.clone()));
         Ok(())
     }

@@ -3,6 +3,7 @@
 mod check;
 mod listener;
 mod options;
+mod pod;
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,12 +12,17 @@ use carrack_base::log;
 use carrack_proto::catalog::Registration;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use self::check::CheckResult;
-pub use self::options::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration};
-pub(crate) use self::{check::ApplicationCheck, listener::RegisteredListener, options::registered_address};
+pub(crate) use self::{
+    check::ApplicationCheck, listener::RegisteredListener, options::registered_address, pod::PodHealth,
+};
+pub use self::{
+    options::{CheckUrl, InvalidCheckUrl, InvalidRegistration, RegistrationOptions, ValidatedRegistration},
+    pod::{FollowPod, InvalidFollowPod},
+};
 use crate::{discovery::Registrar, health::Health};
 
 /// Interval between the end of one check and the start of the next.
@@ -32,6 +38,7 @@ pub(super) struct SidecarRegistration {
     /// The fields that never change.
     template: Registration,
     check: ApplicationCheck,
+    pod: Option<PodHealth>,
     health: Arc<Health>,
 }
 
@@ -40,6 +47,7 @@ impl SidecarRegistration {
         service: &Name,
         settings: &ValidatedRegistration,
         check: ApplicationCheck,
+        pod: Option<PodHealth>,
         health: Arc<Health>,
     ) -> Self {
         let mut template = Registration {
@@ -51,12 +59,15 @@ impl SidecarRegistration {
         };
         template.set_check(check.kind().into());
 
-        Self { template, check, health }
+        Self { template, check, pod, health }
     }
 
     /// Registers once the proxy can authorize clients. Dropping the future deregisters the proxy.
-    pub(super) async fn run(self, registrar: Arc<Registrar>) {
+    pub(super) async fn run(mut self, registrar: Arc<Registrar>) {
         self.health.wait_for_authorization().await;
+        if let Some(pod) = &mut self.pod {
+            pod.wait_for_first_state().await;
+        }
 
         let first_result = self.run_check().await;
         log_result(&first_result);
@@ -69,13 +80,13 @@ impl SidecarRegistration {
         }
     }
 
-    async fn report_changes(&self, mut reported: CheckResult, sender: watch::Sender<Registration>) {
+    async fn report_changes(&mut self, mut reported: CheckResult, sender: watch::Sender<Registration>) {
         let started_at = Instant::now();
         let mut is_starting = true;
 
         loop {
             is_starting &= reported.status == CheckStatus::Critical && started_at.elapsed() < STARTUP_PERIOD_MAX;
-            sleep(if is_starting { STARTUP_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
+            self.wait_for_next_check(if is_starting { STARTUP_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
             let result = self.run_check().await;
 
             if result.status != reported.status {
@@ -88,11 +99,22 @@ impl SidecarRegistration {
         }
     }
 
+    async fn wait_for_next_check(&mut self, interval: Duration) {
+        let Some(pod) = &mut self.pod else { return sleep(interval).await };
+
+        // The check follows both a change and a timeout.
+        let _ = timeout(interval, pod.changed()).await;
+    }
+
     /// The agent's health is not part of the result, because its outage must not remove the proxy from any list.
-    async fn run_check(&self) -> CheckResult {
-        match self.health.check_certificate() {
-            Ok(()) => self.check.run().await,
-            Err(reason) => CheckResult { status: CheckStatus::Critical, output: reason.to_string() },
+    async fn run_check(&mut self) -> CheckResult {
+        if let Err(reason) = self.health.check_certificate() {
+            return CheckResult { status: CheckStatus::Critical, output: reason.to_string() };
+        }
+
+        match &mut self.pod {
+            Some(pod) => pod.check(&self.check).await,
+            None => self.check.run().await,
         }
     }
 

@@ -22,7 +22,7 @@ use self::{
     connections::ConnectedAgents, overdue_agents::OverdueAgents, party_reports::PartyReports,
     shared_messages::SharedMessages, topics::Topics,
 };
-use crate::catalog::InstanceReports;
+use crate::{catalog::InstanceReports, pod_watch::PodWatch};
 
 /// This server's agents, the messages that they receive, and their reports.
 pub struct AgentFeedContext {
@@ -40,4 +40,6 @@ pub struct AgentFeedContext {
     pub traffic: Traffic,
     /// The agents' changes to the service catalog that are waiting or were refused.
     pub instance_reports: InstanceReports,
+    /// The state of the pod agents' pods in Kubernetes.
+    pub pod_watch: PodWatch,
 }

@@ -26,6 +26,7 @@ pub mod issuance;
 pub mod key_encryption;
 pub mod leader;
 pub mod monitoring;
+pub mod pod_watch;
 pub mod ports;
 pub mod reconciler;
 pub mod sealed_text;

@@ -16,7 +16,8 @@ use std::{
 use carrack_authority::{spiffe::Name, text::duration};
 use carrack_base::{local_sockets::UnixSockets, telemetry::hardening::harden_process};
 use carrack_proxy::{
-    CheckUrl, DeregisterError, ProxyOptions, RegistrationOptions, RegistrationSelector, Remotes, UpstreamTarget,
+    CheckUrl, DeregisterError, FollowPod, ProxyOptions, RegistrationOptions, RegistrationSelector, Remotes,
+    UpstreamTarget,
 };
 use clap::Args;
 use serde_json::json;
@@ -57,6 +58,10 @@ pub struct ProxyArgs {
     /// Let --check pass on a redirect, as a Kubernetes probe does
     #[arg(long, requires = "check")]
     pub check_allow_redirects: bool,
+    /// With --register and a pod agent: pass the check only while the pod is ready, and selected by its Service.
+    /// once-ready uses the proxy's own check until the pod is first ready
+    #[arg(long, value_name = "always|once-ready", env = "CARRACK_FOLLOW_POD")]
+    pub follow_pod: Option<FollowPod>,
     /// Withdraw the registration of this user's or pod's running proxy, and exit. That proxy keeps serving; --service
     /// and --listen select among several
     #[arg(long, conflicts_with_all = ["register", "register_address", "check", "to", "upstreams", "listen_metrics"])]
@@ -136,8 +141,14 @@ impl ProxyArgs {
             }
         };
 
+        // clap cannot require this, because `--deregister` runs with the proxy's variables.
+        if self.follow_pod.is_some() && !self.register {
+            return Err(CliError::usage("--follow-pod needs --register", "add --register, or remove --follow-pod"));
+        }
+
         let check = self.check.clone().map(|url| url.allow_redirects(self.check_allow_redirects));
-        let registration = self.register.then_some(RegistrationOptions { address: self.register_address, check });
+        let registration = RegistrationOptions { address: self.register_address, check, follow_pod: self.follow_pod };
+        let registration = self.register.then_some(registration);
         if let Some(registration) = &registration
             && let Err(error) = registration.validate(inbound.as_ref())
         {

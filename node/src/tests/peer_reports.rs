@@ -40,6 +40,9 @@ async fn each_field_of_a_peers_report_has_its_code_and_its_position() {
         agent_files_failing: on server peer, agent_files_problem
         catalog_outdated: on server peer, catalog_problem
         gateway_missing: on server peer, gateway_problem
+        pod_watch_failing: on server peer, pod_watch_problem
+        pod_login_refused: on server peer, pod_login_problem
+        service_account_shared: on server peer, shared_account_problem
         server_not_issuing: on server peer, issuing_problem"#]]
     .assert_eq(&problems.join("\n"));
 }
@@ -52,7 +55,7 @@ async fn each_problem_of_a_peer_is_truncated() {
 
     let reported = problems.iter().filter_map(|problem| problem.split_once("on server peer, "));
     let lengths: Vec<usize> = reported.map(|(_, text)| text.len()).collect();
-    assert_eq!(lengths, [2048; 16]);
+    assert_eq!(lengths, [2048; 19]);
 }
 
 #[tokio::test]
@@ -92,6 +95,9 @@ fn full_report(text: fn(&str) -> String) -> ReportResponse {
         exposed_wrapping_key_problem: Some(text("exposed_wrapping_key_problem")),
         catalog_problem: Some(text("catalog_problem")),
         gateway_problem: Some(text("gateway_problem")),
+        pod_watch_problem: Some(text("pod_watch_problem")),
+        pod_login_problem: Some(text("pod_login_problem")),
+        shared_account_problem: Some(text("shared_account_problem")),
         stalled_disk_problem: Some(text("stalled_disk_problem")),
     }
 }

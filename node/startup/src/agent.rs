@@ -424,7 +424,8 @@ impl Agent {
         };
 
         let fd_quota = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
-        let socket = Socket::open(&*ports.sockets, &path, authentication, self.api_state.clone(), fd_quota);
+        let login_file = self.directory.login_file();
+        let socket = Socket::open(&*ports.sockets, &path, authentication, self.api_state.clone(), login_file, fd_quota);
         let socket = socket.map_err(|source| AgentStartError::Socket { path, source })?;
 
         *self.socket_logins.lock() = Some(socket.logins());

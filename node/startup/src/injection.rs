@@ -14,15 +14,17 @@ const CA_FILE_BYTES_MAX: usize = 64 * 1024;
 /// The `inject` settings do not describe a working webhook.
 #[derive(Debug, thiserror::Error)]
 pub enum InjectionConfigError {
-    #[error("inject.webhook is set, but a server serves the webhook only with inject.image; set both")]
+    #[error(
+        "inject.webhook or inject.label_webhook is set, but a server serves the webhook only with inject.image; set both"
+    )]
     NoImage,
     #[error("inject.image is set, but Kubernetes calls a webhook only over HTTPS; enable listen.https")]
     NoHttps,
     #[error("injected agents cannot verify https.cert_file with the server CA; set inject.ca_file to its CA")]
     NoCaFile,
     #[error(
-        "inject.webhook publishes the server CA, which cannot verify https.cert_file; unset it, and put that \
-         certificate's CA into the webhook's caBundle"
+        "inject.webhook and inject.label_webhook publish the server CA, which cannot verify https.cert_file; unset \
+         them, and put that certificate's CA into the webhook's caBundle"
     )]
     WrongCaBundle,
     #[error("cannot read inject.ca_file {}", path.display())]
@@ -39,7 +41,7 @@ fn setting_name(error: &SettingsError) -> &'static str {
 pub(super) async fn load_settings(config: &Config) -> Result<Option<Settings>, InjectionConfigError> {
     let inject = config.inject.clone();
     let Some(image) = inject.image else {
-        return if inject.webhook.is_some() { Err(InjectionConfigError::NoImage) } else { Ok(None) };
+        return if config.inject.webhooks().is_empty() { Ok(None) } else { Err(InjectionConfigError::NoImage) };
     };
     check_https(config)?;
 
@@ -74,7 +76,7 @@ fn check_https(config: &Config) -> Result<(), InjectionConfigError> {
     if has_own_certificate && config.inject.ca_file.is_none() {
         return Err(InjectionConfigError::NoCaFile);
     }
-    if has_own_certificate && config.inject.webhook.is_some() {
+    if has_own_certificate && !config.inject.webhooks().is_empty() {
         return Err(InjectionConfigError::WrongCaBundle);
     }
     Ok(())

@@ -488,6 +488,7 @@ impl ServerBuilder {
             agent_feed: AgentFeedContext {
                 traffic: Traffic::default(),
                 instance_reports: Default::default(),
+                pod_watch: Default::default(),
                 shared_messages,
                 topics,
                 agents: Arc::default(),

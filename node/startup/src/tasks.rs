@@ -213,7 +213,7 @@ impl ServerBuilder {
             Arc::new(SealTask { replica: replica.clone(), builtin: builtin.clone() }),
             Arc::new(ReviewerTokensTask { replica: replica.clone(), keys: context.keys.clone() }),
             Arc::new(ServiceAccountsTask::new(replica.clone(), context.login.kubernetes.clone())),
-            Arc::new(PublishServerCaTask::new(context.login.kubernetes.clone(), self.config.inject.clone())),
+            Arc::new(PublishServerCaTask::new(context.clone())),
             Arc::new(RotateTask {
                 replica: replica.clone(),
                 providers: context.providers.clone(),
@@ -334,4 +334,5 @@ pub(super) fn start_streams(
     }
     tasks.spawn(refresh_metrics(context.clone(), stopped.clone()));
     tasks.spawn(carrack_server::leader::pod_signer::run(context.clone()));
+    tasks.spawn(carrack_server::pod_watch::run(context.clone()));
 }

@@ -165,6 +165,14 @@ pub fn decode_query(bytes: &[u8]) -> Result<Option<QueryTarget>, MalformedMessag
     query_from_wire(&catalog::QueryState::decode(bytes).map_err(|error| malformed_field("prepared query", error))?)
 }
 
+pub fn encode_pod_state(state: &catalog::PodState) -> Bytes {
+    state.encode_to_vec().into()
+}
+
+pub fn decode_pod_state(bytes: &[u8]) -> Result<catalog::PodState, MalformedMessage> {
+    catalog::PodState::decode(bytes).map_err(|error| malformed_field("state of a pod", error))
+}
+
 fn check_to_wire(check: &Check) -> catalog::Check {
     catalog::Check {
         id: check.id.clone(),

@@ -97,6 +97,8 @@ kinds! {
     KeySlots = 16,
     /// A service that is registered through an agent's HTTP API. It is written from feature level 5.
     AgentRegistration = 17,
+    /// The encrypted login of a pod agent. It belongs to feature level 6.
+    PodLogin = 18,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.

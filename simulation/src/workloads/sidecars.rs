@@ -64,7 +64,10 @@ async fn run_proxy(shared: &RunContext, host: &AgentHost) {
             namespace: None,
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), APPLICATION_ADDRESS.into())),
             pod_addresses: Vec::new(),
-            registration: Some(RegistrationOptions { address: Some(turmoil::lookup(host.host.as_str())), check: None }),
+            registration: Some(RegistrationOptions {
+                address: Some(turmoil::lookup(host.host.as_str())),
+                ..RegistrationOptions::default()
+            }),
             upstreams: Vec::new(),
             socket: SOCKET.into(),
         };

@@ -10,7 +10,7 @@ use carrack_proto::{
     },
     convert::{
         agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
-        catalog::{decode_endpoints, decode_query},
+        catalog::{decode_endpoints, decode_pod_state, decode_query},
         crl::crl_from_wire,
         party::loaded_trust_to_wire,
     },
@@ -50,6 +50,7 @@ impl Session<'_> {
 
         let requests = self.requests.clone();
         let mut has_requested_crls = false;
+        let mut has_requested_pod = false;
         let mut trust_reports = state_cache.trust_report().subscribe();
         trust_reports.mark_changed();
         let mut received_at = Instant::now();
@@ -99,6 +100,10 @@ impl Session<'_> {
                 () = state_cache.crls().wait_for_verifier(), if !has_requested_crls => {
                     has_requested_crls = true;
                     self.outgoing.push_back(follow_request::Payload::WantsCrls(Nothing {}));
+                }
+                request = state_cache.own_pod().wait_for_watcher(), if !has_requested_pod => {
+                    has_requested_pod = true;
+                    self.outgoing.push_back(follow_request::Payload::WantsPod(request));
                 }
             }
         }
@@ -164,6 +169,14 @@ impl Session<'_> {
                 if self.reported_file_problems.replace(has_problems) != Some(has_problems) {
                     self.outgoing.push_back(follow_request::Payload::HasFileProblems(has_problems));
                 }
+
+                let is_refused = state_cache.own_pod().is_login_refused();
+                if self.reported_login_refusal.replace(is_refused) != Some(is_refused) {
+                    self.outgoing.push_back(follow_request::Payload::IsLoginRefused(is_refused));
+                }
+            }
+            (Update::Pod(encoded), _) => {
+                state_cache.own_pod().update(decode_pod_state(&encoded).map_err(|error| unreadable(&error))?);
             }
             (Update::Bundle(bundle), _) => {
                 let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;

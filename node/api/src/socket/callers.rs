@@ -2,33 +2,32 @@
 //! Unix peer credentials and its cgroup, or by the pod's platform token. The agent watches each token's permissions as it
 //! does for any other token, so deleting the token revokes the program's access immediately.
 
+mod platform;
+mod sidecar;
+
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
-use axum::http::{HeaderValue, Method, StatusCode, header};
 use carrack_agent::{
     server_connection::ServerLink,
     state_cache::{CacheLookupError, StateCache},
+    stored_login::LoginFile,
 };
-use carrack_authority::cluster::agent::SIDECAR_META_KEY;
 use carrack_base::{
     cgroup::{AllowedCgroup, Inspection, Workload},
     grpc_client::{call_with_timeout, failure_reason},
-    input_file::read_text,
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
     log,
     log_limiter::LogLimiter,
 };
-use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
-use carrack_server::{federation::forwarding::ForwardedRequest, service::parse_uuid};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::http::agent_api::forwarded_request::send_to_server;
+use self::sidecar::SidecarLogin;
+use crate::http::agent_api::AgentApiState;
 
 /// Maximum number of programs whose tokens are cached. A host normally runs fewer.
 const CALLERS_MAX: usize = 1024;
@@ -117,16 +116,27 @@ pub(super) struct Callers {
     state_cache: Arc<StateCache>,
     /// Each login, with the time of its last use.
     logins: Mutex<BTreeMap<Caller, (Instant, Arc<Login>)>>,
+    sidecar: Option<SidecarLogin>,
     log_limiter: LogLimiter,
 }
 
 impl Callers {
-    pub(super) fn new(
-        authentication: CallerAuthentication,
-        link: Arc<ServerLink>,
-        state_cache: Arc<StateCache>,
-    ) -> Self {
-        Self { authentication, link, state_cache, logins: Mutex::default(), log_limiter: LogLimiter::default() }
+    pub(super) fn new(authentication: CallerAuthentication, api_state: &AgentApiState, login_file: LoginFile) -> Self {
+        let sidecar = match &authentication {
+            CallerAuthentication::Platform { method, token_file, is_sidecar: true } => {
+                Some(SidecarLogin::new(method.clone(), token_file.clone(), login_file, api_state.entropy.clone()))
+            }
+            _ => None,
+        };
+
+        Self {
+            authentication,
+            link: api_state.link.clone(),
+            state_cache: api_state.state_cache.clone(),
+            logins: Mutex::default(),
+            sidecar,
+            log_limiter: LogLimiter::default(),
+        }
     }
 
     /// Returns a program's token and its permissions. Logs the program in first if it has no token, or if its token has
@@ -250,13 +260,12 @@ impl Callers {
             CallerAuthentication::Kernel { method, pod_method, .. } => {
                 self.log_in_with_peer_credentials(method, pod_method.as_deref(), caller).await
             }
-            CallerAuthentication::Platform { method, token_file, is_sidecar } => {
-                // Read the file for each login, because the platform rotates the token.
-                let token = read_text(token_file, TOKEN_BYTES_MAX).await.map_err(|error| {
-                    let file = token_file.display();
-                    IdentityError::Unavailable(format!("cannot read the platform token from {file}: {error}"))
-                })?;
-                self.log_in_with_platform_token(method, token.trim(), *is_sidecar).await
+            CallerAuthentication::Platform { .. } if let Some(sidecar) = &self.sidecar => {
+                self.log_in_sidecar(sidecar).await
+            }
+            CallerAuthentication::Platform { method, token_file, .. } => {
+                let token = platform::read_token(token_file).await?;
+                Ok(self.log_in_with_platform_token(method, &token, LOGIN_TIMEOUT).await?)
             }
         }
     }
@@ -298,47 +307,6 @@ impl Callers {
         let response = response.map_err(map_login_status)?;
         Uuid::from_slice(&response.secret)
             .map_err(|_| IdentityError::Unavailable("the server's login response cannot be read".into()))
-    }
-
-    async fn log_in_with_platform_token(
-        &self,
-        method: &str,
-        token: &str,
-        is_sidecar: bool,
-    ) -> Result<Uuid, IdentityError> {
-        let mut body = json!({ "AuthMethod": method, "BearerToken": token });
-        if is_sidecar {
-            body["Meta"] = json!({ SIDECAR_META_KEY: "true" });
-        }
-
-        let request = ForwardedRequest {
-            method: Method::POST,
-            path_and_query: "/v1/acl/login".into(),
-            headers: vec![(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))],
-            body: body.to_string().into(),
-            caller: None,
-        };
-
-        let unavailable = |text: String| IdentityError::Unavailable(text);
-        let response = send_to_server(&self.link, &self.state_cache, request, LOGIN_TIMEOUT).await;
-        let response = response.map_err(|error| {
-            unavailable(format!(
-                "cannot log in, which needs a server and the platform of the auth method `{method}`: {error}"
-            ))
-        })?;
-
-        let text = String::from_utf8_lossy(&response.body);
-        match response.status {
-            StatusCode::OK => {
-                let body = serde_json::from_str::<Value>(&text);
-                let secret = body.ok().and_then(|body| parse_uuid(body["SecretID"].as_str()?));
-                secret.ok_or_else(|| unavailable("the server's login response cannot be read".into()))
-            }
-            status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
-                Err(IdentityError::Denied(text.into_owned()))
-            }
-            _ => Err(unavailable(text.into_owned())),
-        }
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use async_stream::stream;
 use carrack_authority::spiffe::Name;
 use carrack_proto::{
     catalog::{
-        DeregisterRequest, Deregistered, Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest,
-        WatchQueryRequest, discovery_server,
+        DeregisterRequest, Deregistered, Endpoints, PodState, QueryState, Registration, RegistrationState,
+        WatchEndpointsRequest, WatchPodRequest, WatchQueryRequest, discovery_server,
     },
     convert::catalog::{published_endpoints_to_wire, query_to_wire},
 };
@@ -30,6 +31,7 @@ impl discovery_server::Discovery for Discovery {
     type RegisterStream = RpcStream<RegistrationState>;
     type WatchEndpointsStream = RpcStream<Endpoints>;
     type WatchQueryStream = RpcStream<QueryState>;
+    type WatchPodStream = RpcStream<PodState>;
 
     rpcs! {
         Discovery:
@@ -37,6 +39,7 @@ impl discovery_server::Discovery for Discovery {
         deregister(DeregisterRequest) -> Deregistered;
         watch_endpoints(WatchEndpointsRequest) -> RpcStream<Endpoints>;
         watch_query(WatchQueryRequest) -> RpcStream<QueryState>;
+        watch_pod(WatchPodRequest) -> RpcStream<PodState>;
     }
 }
 
@@ -81,5 +84,20 @@ impl Discovery {
 
         let targets = watch_query(self.identities.clone(), caller, query).await?;
         Ok(Response::new(Box::pin(targets.map_ok(|target| query_to_wire(target.as_ref())))))
+    }
+
+    /// Needs no login, because only a pod agent gets a state, and all of its callers are in that pod.
+    async fn watch_pod(&self, _: Request<WatchPodRequest>) -> Result<Response<RpcStream<PodState>>, Status> {
+        let mut states = self.identities.api_state.state_cache.own_pod().watch();
+        states.mark_changed();
+
+        Ok(Response::new(Box::pin(stream! {
+            while states.changed().await.is_ok() {
+                let state = states.borrow_and_update().clone();
+                if let Some(state) = state {
+                    yield Ok(state);
+                }
+            }
+        })))
     }
 }

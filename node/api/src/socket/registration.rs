@@ -25,7 +25,7 @@ use carrack_base::{
 use carrack_proto::catalog::{Registration, RegistrationState};
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::{
-    sync::oneshot,
+    sync::{oneshot, watch},
     time::{sleep, timeout},
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -75,8 +75,10 @@ pub(super) async fn register(
 
     let withdrawal = registrants.add(identities.callers.login_key(&caller), &latest);
     let announced_address = parse_address(&latest)?.or_else(|| identities.api_state.services.node_address());
+    let login_refusals = identities.api_state.state_cache.own_pod().login_refusals();
     let secrets = replacement_secrets(identities, caller, secret);
-    let registration = OpenRegistration { lease, latest, secret, announced_address, unusable_address: None };
+    let registration =
+        OpenRegistration { lease, latest, secret, announced_address, unusable_address: None, login_refusals };
 
     let mut response = Response::new(registration.serve(messages, secrets, withdrawal));
     if let Some(address) = announced_address {
@@ -95,6 +97,8 @@ struct OpenRegistration {
     announced_address: Option<IpAddr>,
     /// Set while the caller does not accept connections on its registered address.
     unusable_address: Option<SocketAddr>,
+    /// Has a reason while the agent's pod cannot log in, so that its proxy rejects every client.
+    login_refusals: watch::Receiver<Option<String>>,
 }
 
 impl OpenRegistration {
@@ -126,6 +130,7 @@ impl OpenRegistration {
                         None => return,
                     },
                     Some(secret) = secrets.next() => self.replace_secret(secret),
+                    Ok(()) = self.login_refusals.changed() => self.update_lease(),
                     () = self.lease.wait_for_change(&state) => Ok(()),
                 };
                 applied?;
@@ -178,6 +183,10 @@ impl OpenRegistration {
 
     fn update_lease(&self) -> Result<(), Status> {
         let mut registration = self.latest.clone();
+        if let Some(reason) = &*self.login_refusals.borrow() {
+            registration.set_status(CheckStatus::Critical.into());
+            registration.output = format!("the pod's login is refused, so restart the pod: {reason}");
+        }
         if let Some(address) = self.unusable_address {
             registration.set_status(CheckStatus::Critical.into());
             registration.output = ReportError::UnusableAddress(address).to_string();
@@ -335,6 +344,7 @@ mod tests {
             secret: Uuid::nil(),
             announced_address: None,
             unusable_address: None,
+            login_refusals: watch::channel(None).1,
         };
         registration.update_lease().unwrap();
 

@@ -18,6 +18,8 @@ const OBJECT_NAME_BYTES_MAX: usize = 253;
 pub struct InjectConfig {
     /// The Kubernetes namespaces whose pods may join as pod agents.
     pub namespaces: BTreeSet<String>,
+    /// Whether a label has the same effect as an entry in `namespaces`.
+    pub enrolls_by_label: bool,
     /// The only auth method that admits pod agents. It identifies the cluster that `namespaces` belong to.
     pub auth_method: Name,
     /// The audience of the injected agents' tokens. `None` means the API server's own.
@@ -35,9 +37,21 @@ pub struct InjectConfig {
     pub ca_file: Option<PathBuf>,
     /// The MutatingWebhookConfiguration whose `caBundle` the leader maintains.
     pub webhook: Option<String>,
+    /// The same for labeled namespaces. One webhook cannot select namespaces by either their name or a label.
+    pub label_webhook: Option<String>,
 }
 
 impl InjectConfig {
+    /// Returns whether any namespace can run pod agents.
+    pub fn admits_pod_agents(&self) -> bool {
+        self.enrolls_by_label || !self.namespaces.is_empty()
+    }
+
+    /// Returns the MutatingWebhookConfigurations whose `caBundle` the leader maintains.
+    pub fn webhooks(&self) -> Vec<String> {
+        self.webhook.iter().chain(&self.label_webhook).cloned().collect()
+    }
+
     pub(super) fn read(reader: &mut Reader) -> Option<Self> {
         let remedy = "list each Kubernetes namespace by its name, such as shop";
         let namespaces = reader.read("inject.namespaces", remedy, parse_namespaces);
@@ -47,9 +61,11 @@ impl InjectConfig {
 
         let remedy = "use the name of a MutatingWebhookConfiguration";
         let webhook = reader.read("inject.webhook", remedy, parse_object_name);
+        let label_webhook = reader.read("inject.label_webhook", remedy, parse_object_name);
 
         Some(Self {
             namespaces: namespaces.unwrap_or_default(),
+            enrolls_by_label: reader.switch("inject.enroll_by_label").unwrap_or_default(),
             token_audience: read_text(reader, "inject.token_audience"),
             image: read_text(reader, "inject.image"),
             image_pull_policy: read_text(reader, "inject.image_pull_policy"),
@@ -61,6 +77,7 @@ impl InjectConfig {
             memory_limit: read_text(reader, "inject.memory_limit"),
             ca_file: reader.file("inject.ca_file"),
             webhook,
+            label_webhook,
             auth_method: auth_method?,
         })
     }

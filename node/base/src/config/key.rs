@@ -292,6 +292,8 @@ keys! {
         "Auth method of type kubernetes that authenticates Linkerd proxies; default: the oldest such method";
     "inject.namespaces", "inject-namespace", NAMESPACES, "":
         "Kubernetes namespace whose pods may join as restricted agents (carrack agent --sidecar); may be repeated";
+    "inject.enroll_by_label", "inject-enroll-by-label", SWITCH, "false":
+        "Treat each namespace with the label carrack.internal/mesh=annotated like one in inject.namespaces";
     "inject.auth_method", "inject-auth-method", "NAME", "kubernetes":
         "Auth method of type kubernetes with which the pods of inject.namespaces log in";
     "inject.token_audience", "inject-token-audience", AUDIENCE, "carrack":
@@ -319,6 +321,8 @@ keys! {
          ConfigMap carrack-server-ca";
     "inject.webhook", "inject-webhook", "NAME", "":
         "MutatingWebhookConfiguration whose caBundle the leader keeps equal to the server CA";
+    "inject.label_webhook", "inject-label-webhook", "NAME", "":
+        "A second such MutatingWebhookConfiguration, for the namespaces of inject.enroll_by_label";
     "advertise.address", "advertise-address", "HOST", "":
         "Host name or IP address at which other machines reach this server; default: listen.address, or on a \
          restart the recorded address";

@@ -365,6 +365,18 @@ problems! {
         "A proxy cannot fail over to another datacenter, because its own datacenter has no usable gateway.",
         "Start a [registered gateway](../guides/gateways.md#routing-from-the-catalog). If the datacenters can reach each \
          other directly, list the remote addresses in the upstream instead.";
+    PodWatchFailing = "pod_watch_failing", Warning, Datacenter, "5m":
+        "A server cannot watch the Pods and Services of a namespace, so its injected pods keep their last known readiness.",
+        "`carrack status` names the namespace and the cause. The servers need `list` and `watch` on both, and on \
+         Namespaces for `inject.enroll_by_label`. See [health](../reference/injection.md#health).";
+    PodLoginRefused = "pod_login_refused", Warning, Datacenter, "5m":
+        "The servers refuse the login of a running pod, so it can neither accept nor open connections.",
+        "Restart the pod that `carrack status` names. Its agent's log has the cause, which is usually a deleted or \
+         recreated service account. See [deleted accounts](../reference/pod-agents.md#deleted-accounts).";
+    ServiceAccountShared = "service_account_shared", Warning, Datacenter, "5m":
+        "The pods of different Kubernetes Services share a service account, so its clients reach all of them.",
+        "Give each workload its own account, or create a Service with the account's name that selects the pods that \
+         should serve. See [which pods serve](../reference/injection.md#which-pods-serve).";
     TableNearlyFull = "table_nearly_full", Warning, Datacenter, "5m":
         "A replicated table has reached 75 % of its limit. At the limit, clients or revocations fail.",
         "Follow the advice in `carrack status`. See [limits](../reference/limits.md).";

@@ -13,8 +13,8 @@ use carrack_base::{
 use carrack_ports::BoxedStream;
 use carrack_proto::{
     catalog::{
-        DeregisterRequest, Deregistered, Endpoints, QueryState, Registration, RegistrationState, WatchEndpointsRequest,
-        WatchQueryRequest,
+        DeregisterRequest, Deregistered, Endpoints, PodState, QueryState, Registration, RegistrationState,
+        WatchEndpointsRequest, WatchPodRequest, WatchQueryRequest,
         discovery_server::{Discovery, DiscoveryServer},
     },
     convert::catalog::endpoints_to_wire,
@@ -81,6 +81,11 @@ impl Discovery for MockAgent {
     type RegisterStream = mpsc::Receiver<Result<RegistrationState, Status>>;
     type WatchEndpointsStream = mpsc::Receiver<Result<Endpoints, Status>>;
     type WatchQueryStream = mpsc::Receiver<Result<QueryState, Status>>;
+    type WatchPodStream = mpsc::Receiver<Result<PodState, Status>>;
+
+    async fn watch_pod(&self, _: Request<WatchPodRequest>) -> Result<Response<Self::WatchPodStream>, Status> {
+        Err(Status::unimplemented(""))
+    }
 
     async fn register(
         &self,

@@ -9,6 +9,8 @@ use std::{
 use axum::http::Uri;
 use carrack_base::address::Address;
 
+use super::FollowPod;
+
 const URL_BYTES_MAX: usize = 2048;
 
 /// How a proxy registers in the catalog.
@@ -18,6 +20,8 @@ pub struct RegistrationOptions {
     pub address: Option<IpAddr>,
     /// The URL of an HTTP check. The default is a TCP check of the application.
     pub check: Option<CheckUrl>,
+    /// Makes the check follow the state of the agent's pod in Kubernetes.
+    pub follow_pod: Option<FollowPod>,
 }
 
 /// Registration options that fit the proxy's inbound listener.
@@ -185,7 +189,7 @@ mod tests {
     fn a_check_targets_only_the_applications_host_or_loopback() {
         let is_allowed = |host: &str| {
             let check = Some(format!("http://{host}:9/").parse().unwrap());
-            validate(&RegistrationOptions { address: None, check }, "0.0.0.0:1").is_ok()
+            validate(&RegistrationOptions { check, ..RegistrationOptions::default() }, "0.0.0.0:1").is_ok()
         };
 
         assert_eq!(["App.test", "localhost", "127.0.0.2", "[::1]"].map(is_allowed), [true; 4]);
@@ -199,7 +203,7 @@ mod tests {
         assert_eq!(validate(&default, "192.0.2.1:1"), Ok(Some([192, 0, 2, 1].into())));
         assert_eq!(validate(&default, "192.0.2.1:0"), Err(InvalidRegistration::NoListener));
 
-        let with_address = |ip: [u8; 4]| RegistrationOptions { address: Some(ip.into()), check: None };
+        let with_address = |ip: [u8; 4]| RegistrationOptions { address: Some(ip.into()), ..default.clone() };
         assert_eq!(validate(&with_address([192, 0, 2, 2]), "192.0.2.1:1"), Ok(Some([192, 0, 2, 2].into())));
         assert!(validate(&with_address([0; 4]), "192.0.2.1:1").is_err());
     }

@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use carrack_authority::{
+    State,
     id::{Digest, KeyId, Revision},
     parameters::Parameters,
     roots::root::ROOTS_MAX,
@@ -60,6 +61,7 @@ pub struct ConnectedAgent {
     /// The roots in that bundle for which the agent knows of a revocation that the bundle lacks.
     disputed_roots: Vec<KeyId>,
     has_file_problems: bool,
+    is_login_refused: bool,
     streams: Vec<StreamOwner>,
     /// The time at which the agent's last stream ended.
     disconnected_at: Option<Instant>,
@@ -236,6 +238,21 @@ impl ConnectedAgents {
         ))
     }
 
+    /// Describes the connected pod agents whose programs cannot log in.
+    pub(crate) fn pod_login_problem(&self, state: &State) -> Option<String> {
+        let agents = self.by_key.lock();
+        let refused = agents.values().filter(|agent| agent.is_login_refused && agent.disconnected_at.is_none());
+        let mut pods = refused.filter_map(|agent| state.cluster().pod_of_agent(&agent.node));
+        let first = pods.next()?;
+        let others = pods.count();
+
+        let others = if others > 0 { format!(" (and {others} more)") } else { String::new() };
+        Some(format!(
+            "the login of the pod {first}{others} is refused, so its connections fail; restart the pod. If its service \
+             account was recreated, it also recovers when Kubernetes renews its token. Its agent's log has the cause"
+        ))
+    }
+
     /// Waits until an agent connects, disconnects, or adopts another trust bundle. Returns immediately if that has
     /// happened since the previous call.
     pub(crate) async fn changed(&self) {
@@ -258,6 +275,7 @@ impl ConnectedAgents {
             since: Instant::now(),
             disputed_roots: Vec::new(),
             has_file_problems: false,
+            is_login_refused: false,
             streams: Vec::new(),
             disconnected_at: None,
             is_elsewhere: false,
@@ -623,6 +641,12 @@ impl AgentPresence {
     pub fn record_file_problems(&self, has_problems: bool) {
         if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
             agent.has_file_problems = has_problems;
+        }
+    }
+
+    pub fn record_login_refusal(&self, is_refused: bool) {
+        if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
+            agent.is_login_refused = is_refused;
         }
     }
 

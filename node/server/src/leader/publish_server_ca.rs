@@ -1,6 +1,6 @@
 //! Publishes the server CA's roots to the Kubernetes clusters whose auth methods request it. The roots are published
-//! again when they change, and periodically in case the ConfigMap was modified. The namespaces in
-//! `inject.namespaces` get the ConfigMap too, so that adding one needs no change to the auth method.
+//! again when they change, and periodically in case the ConfigMap was modified. The enrolled
+//! namespaces get the ConfigMap too, so that adding one needs no change to the auth method.
 
 pub mod webhook;
 
@@ -11,8 +11,7 @@ use std::{
 };
 
 use carrack_authority::{WatchKey, access::login::AuthMethod, roots::root::Ca, spiffe::Name, x509::pem};
-use carrack_base::config::InjectConfig;
-use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
+use carrack_integrations::auth::kubernetes::{KUBERNETES, settings::Settings};
 use carrack_raft::AppliedState;
 use futures::{
     StreamExt,
@@ -22,12 +21,17 @@ use futures::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope};
+use crate::{
+    context::ServerContext,
+    reconciler::{ItemFailures, Step, StepError, Task, TaskScope},
+};
 
 /// Interval at which unchanged roots are published again.
 const REPUBLISH_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The same with `inject.enroll_by_label`. The pods of a newly labeled namespace wait for the ConfigMap.
+const LABEL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent requests to one cluster. Logins share the same connections, so this is well below their
 /// concurrency limit.
 const CONCURRENT_REQUESTS_MAX: usize = 16;
@@ -41,29 +45,42 @@ struct PublishedRoots {
     published_at: Instant,
 }
 
+/// A Kubernetes namespace that gets the ConfigMap.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Target {
+    method: Name,
+    namespace: String,
+    /// The UID of a labeled namespace. A recreated namespace needs the ConfigMap again.
+    uid: Option<String>,
+}
+
 /// The leader task that keeps the server CA ConfigMaps up to date.
 pub struct PublishServerCaTask {
-    kubernetes: Arc<Kubernetes>,
-    inject: InjectConfig,
-    published: Mutex<BTreeMap<(Name, String), PublishedRoots>>,
+    context: Arc<ServerContext>,
+    published: Mutex<BTreeMap<Target, PublishedRoots>>,
 }
 
 impl PublishServerCaTask {
-    pub fn new(kubernetes: Arc<Kubernetes>, inject: InjectConfig) -> Self {
-        Self { kubernetes, inject, published: Mutex::default() }
+    pub fn new(context: Arc<ServerContext>) -> Self {
+        Self { context, published: Mutex::default() }
     }
 
     /// Returns the Kubernetes namespaces that get the ConfigMap through an auth method.
-    fn namespaces(&self, method: &Name, settings: &Settings) -> BTreeSet<String> {
+    fn targets(&self, method: &Name, settings: &Settings) -> Vec<Target> {
+        let inject = &self.context.settings.inject;
         let mut namespaces: BTreeSet<_> = settings.server_ca_namespaces.iter().cloned().collect();
 
-        if *method == self.inject.auth_method && self.inject.ca_file.is_none() {
-            namespaces.extend(self.inject.namespaces.iter().cloned());
+        let mut labeled = BTreeMap::new();
+        if *method == inject.auth_method && inject.ca_file.is_none() {
+            labeled = self.context.agent_feed.pod_watch.labeled_namespaces();
+            namespaces.extend(inject.namespaces.iter().chain(labeled.keys()).cloned());
         }
-        namespaces
+
+        let to_target = |namespace| Target { method: method.clone(), uid: labeled.remove(&namespace), namespace };
+        namespaces.into_iter().map(to_target).collect()
     }
 
-    fn is_due(&self, target: &(Name, String), roots: &str) -> bool {
+    fn is_due(&self, target: &Target, roots: &str) -> bool {
         let published = self.published.lock();
         published
             .get(target)
@@ -79,8 +96,7 @@ impl PublishServerCaTask {
             Err(error) => return vec![(format!("auth method `{name}`"), error.to_string())],
         };
 
-        let targets = self.namespaces(name, &settings).into_iter().map(|namespace| (name.clone(), namespace));
-        let due = targets.filter(|target| self.is_due(target, roots));
+        let due = self.targets(name, &settings).into_iter().filter(|target| self.is_due(target, roots));
         let requests: Vec<_> = due.map(|target| self.publish(target, &settings, roots).boxed()).collect();
 
         let failures: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
@@ -89,9 +105,9 @@ impl PublishServerCaTask {
         failures
     }
 
-    async fn publish(&self, target: (Name, String), settings: &Settings, roots: &str) -> Option<(String, String)> {
-        let (method, namespace) = &target;
-        if let Err(error) = self.kubernetes.publish_server_ca(method, settings, namespace, roots).await {
+    async fn publish(&self, target: Target, settings: &Settings, roots: &str) -> Option<(String, String)> {
+        let Target { method, namespace, .. } = &target;
+        if let Err(error) = self.context.login.kubernetes.publish_server_ca(method, settings, namespace, roots).await {
             return Some((format!("namespace {namespace}"), format!("auth method `{method}`: {error}")));
         }
 
@@ -128,7 +144,9 @@ impl Task for PublishServerCaTask {
                 failures.add(item, error);
             }
 
-            let Some(summary) = failures.summary() else { return Ok(Step::Idle(CHECK_INTERVAL)) };
+            let enrolls_by_label = self.context.settings.inject.enrolls_by_label;
+            let interval = if enrolls_by_label { LABEL_CHECK_INTERVAL } else { CHECK_INTERVAL };
+            let Some(summary) = failures.summary() else { return Ok(Step::Idle(interval)) };
             Err(format!("the server CA bundle published in Kubernetes may be out of date: {summary}").into())
         }
         .boxed()

@@ -26,7 +26,7 @@ use carrack_authority::{
     cluster::member::{MEMBERS_MAX, Member},
     federation::{DATACENTERS_MAX, Datacenter, Table},
     id::{Digest, NodeId},
-    levels::{AUTH_METHOD_REPORTS, CATALOG_DETAILS, KEY_EXPOSURE_REPORTS, PARTY_DETAILS},
+    levels::{AUTH_METHOD_REPORTS, CATALOG_DETAILS, KEY_EXPOSURE_REPORTS, PARTY_DETAILS, POD_STATES},
     roots::root::ROOTS_MAX,
     spiffe::Name,
     time::Timestamp,
@@ -175,6 +175,7 @@ pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
 pub fn server_report(context: &ServerContext) -> ReportResponse {
     let reports = &context.status.reports;
     let shares_sign_ins = context.replica.state().state.cluster().supports(AUTH_METHOD_REPORTS);
+    let has_pod_states = context.replica.state().state.cluster().supports(POD_STATES);
 
     ReportResponse {
         sign_ins: if shares_sign_ins { reports.sign_ins.list() } else { Vec::new() },
@@ -202,6 +203,13 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         catalog_problem: catalog::report_problem(&context.agent_feed),
         gateway_problem: super::gateways::problem(context)
             .filter(|_| context.replica.state().state.cluster().supports(CATALOG_DETAILS)),
+        pod_watch_problem: context.agent_feed.pod_watch.problem().filter(|_| has_pod_states),
+        pod_login_problem: context
+            .agent_feed
+            .agents
+            .pod_login_problem(&context.replica.state().state)
+            .filter(|_| has_pod_states),
+        shared_account_problem: shared_account_problem(context),
         issuing_problem: issuing_problem(context),
         key_encryption: own_key_encryption(context),
         wrapping_key_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.restart_problem()),
@@ -211,6 +219,14 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         stalled_disk_problem: readiness::stalled_disk_problem(context)
             .filter(|_| context.replica.state().state.cluster().supports(PARTY_DETAILS)),
     }
+}
+
+/// Every server sees the same pods, so only the leader reports them.
+fn shared_account_problem(context: &ServerContext) -> Option<String> {
+    if !context.replica.subscribe().borrow().is_ready_leader() {
+        return None;
+    }
+    context.agent_feed.pod_watch.shared_account_problem()
 }
 
 fn own_key_exposure(context: &ServerContext) -> Option<String> {

@@ -53,7 +53,11 @@ impl ProxiedInstance {
         let listen = ([0, 0, 0, 0], self.port(PortRange::Mesh)).into();
         let options = ProxyOptions {
             inbound: Some((listen, loopback(self.port(PortRange::Application)).to_string())),
-            registration: Some(RegistrationOptions { address: Some(instance_address()), check: None }),
+            registration: Some(RegistrationOptions {
+                address: Some(instance_address()),
+                ..RegistrationOptions::default()
+            }),
+            pod_addresses: Vec::new(),
             ..outbound_options(&self.service, upstreams)
         };
 

@@ -15,7 +15,10 @@ use carrack_authority::{
 use carrack_base::log;
 use carrack_proto::{
     agent::{FollowRequest, FollowResponse, Heartbeat, Nothing, Subscribe, follow_request, follow_response, subscribe},
-    convert::party::{loaded_trust_from_wire, presented_issuers_from_wire},
+    convert::{
+        catalog::encode_pod_state,
+        party::{loaded_trust_from_wire, presented_issuers_from_wire},
+    },
     lists::ListFormat,
 };
 use carrack_server::{
@@ -27,6 +30,7 @@ use carrack_server::{
         topics::{Subscriptions, Topic, TopicValue},
     },
     context::ServerContext,
+    pod_watch::PodSubscription,
 };
 use futures::{Stream, StreamExt};
 use tokio::{
@@ -123,6 +127,7 @@ impl AgentStream {
             let mut lookups = TokenLookups::new(self.lookups.clone());
             let mut readable = ReadableTopics::default();
             let mut catalog_updates = subscriptions.catalog_updates();
+            let mut own_pod: Option<PodSubscription> = None;
             let mut endpoint_turn = EndpointTurn::default();
 
             if let Err(status) = self.subscribe_to_agent(&mut subscriptions) {
@@ -164,6 +169,13 @@ impl AgentStream {
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::HasFileProblems(has_problems)) })) => {
                             self.presence.record_file_problems(has_problems);
+                        }
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::IsLoginRefused(is_refused)) })) => {
+                            self.presence.record_login_refusal(is_refused);
+                        }
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::WantsPod(known)) })) => {
+                            let pod_watch = &self.context.agent_feed.pod_watch;
+                            own_pod = self.pod.as_ref().map(|pod| PodSubscription::new(pod_watch, pod, known));
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::WantsCrls(Nothing {})) })) => {
                             if let Err(status) = crls.start(&self.context).await {
@@ -221,6 +233,9 @@ impl AgentStream {
                         if let Some((number, value)) = catalog_updates.take() {
                             yield Ok(response(number, &value).into());
                         }
+                    }
+                    Some(state) = async { Some(own_pod.as_mut()?.next().await) } => {
+                        yield Ok(self.current_response(0, UpdatePayload::Pod(encode_pod_state(&state))).into());
                     }
                     looked_up = lookups.next() => {
                         yield Ok(self.finish_lookup(&mut subscriptions, looked_up).into());

@@ -39,22 +39,30 @@ impl RecentRoots {
     }
 }
 
-/// The leader task that maintains the `caBundle` of `inject.webhook`.
+/// The leader task that maintains the `caBundle` of `inject.webhook` and `inject.label_webhook`.
 pub struct PublishWebhookCaTask {
     kubernetes: Arc<Kubernetes>,
     auth_method: Name,
-    configuration: String,
+    configurations: Vec<String>,
     roots: RecentRoots,
 }
 
 impl PublishWebhookCaTask {
-    /// Returns `None` unless `inject.webhook` is set.
+    /// Returns `None` if neither is set.
     pub fn new(kubernetes: Arc<Kubernetes>, inject: &InjectConfig) -> Option<Self> {
-        let configuration = inject.webhook.clone()?;
-        Some(Self { kubernetes, auth_method: inject.auth_method.clone(), configuration, roots: RecentRoots::default() })
+        let configurations = inject.webhooks();
+        if configurations.is_empty() {
+            return None;
+        }
+        Some(Self {
+            kubernetes,
+            auth_method: inject.auth_method.clone(),
+            configurations,
+            roots: RecentRoots::default(),
+        })
     }
 
-    async fn publish(&self, state: &State) -> Result<(), StepError> {
+    async fn publish(&self, state: &State, configuration: &str) -> Result<(), StepError> {
         let name = &self.auth_method;
         let method = state.access().logins().method(name).filter(|method| method.kind == KUBERNETES);
         let method = method.ok_or_else(|| {
@@ -64,7 +72,7 @@ impl PublishWebhookCaTask {
 
         let roots = self.roots.update(state.roots().server_trust_anchors(), Instant::now());
         let roots = pem::encode_certificates(&roots);
-        Ok(self.kubernetes.publish_webhook_ca(name, &settings, &self.configuration, &roots).await?)
+        Ok(self.kubernetes.publish_webhook_ca(name, &settings, configuration, &roots).await?)
     }
 }
 
@@ -88,10 +96,15 @@ impl Task for PublishWebhookCaTask {
                 return Ok(Step::Idle(REPUBLISH_INTERVAL));
             }
 
-            self.publish(&observed.state).await.map_err(|error| {
-                format!("cannot set the caBundle of the MutatingWebhookConfiguration {}: {error}", self.configuration)
-            })?;
-            Ok(Step::Idle(REPUBLISH_INTERVAL))
+            // A failure must not keep a new root from the other webhook.
+            let mut result = Ok(Step::Idle(REPUBLISH_INTERVAL));
+            for name in &self.configurations {
+                if let Err(error) = self.publish(&observed.state, name).await {
+                    let text = format!("cannot set the caBundle of the MutatingWebhookConfiguration {name}: {error}");
+                    result = Err(text.into());
+                }
+            }
+            result
         }
         .boxed()
     }

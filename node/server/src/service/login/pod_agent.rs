@@ -10,13 +10,17 @@ use carrack_authority::{
 use carrack_base::{config::InjectConfig, log};
 use carrack_client::acl::LoginRequest;
 use carrack_integrations::auth::kubernetes::{
-    ReviewedIdentity, account::is_object_name, has_only_audience, settings::Settings,
+    ReviewedIdentity,
+    account::is_object_name,
+    has_only_audience,
+    settings::Settings,
+    workloads::{ANNOTATED, MESH_LABEL},
 };
 
 use super::{
     authenticate, bearer_token, bind_permissions,
     dry_run::evaluate_rules,
-    find_method,
+    find_method, kubernetes,
     node_pods::ATTESTED,
     parse_method_name,
     pod::local_services,
@@ -43,6 +47,11 @@ enum PodAgentRefusal {
          (injector.namespaces in the Helm chart)"
     )]
     UnlistedNamespace(String),
+    #[error(
+        "the Kubernetes namespace `{0}` may not run pod agents; run `kubectl label namespace {0} \
+         {MESH_LABEL}={ANNOTATED}`. The label has no effect on kube-system and on the servers' own namespace"
+    )]
+    UnlabeledNamespace(String),
     #[error("the token is not bound to a pod; log in with a token that Kubernetes projects into the agent's pod")]
     UnboundToken,
     #[error(
@@ -78,7 +87,10 @@ pub async fn bound_pod(session: &dyn Session, request: &LoginRequest) -> Result<
 
     let proof = authenticate(session, method, bearer).await?;
     proof.set_as_actor(session, &method_name);
-    let pod = proven_pod(settings, &proof)?;
+    let Some(account) = &proof.account else { return Err(PodAgentRefusal::NotKubernetes(method_name).into()) };
+    check_enrolled(session.server(), &kubernetes::stored_settings(method)?, &account.namespace).await?;
+
+    let pod = proven_pod(method_name, &account.namespace, &proof)?;
     let agent_name = pod_agent_name(&pod.uid).ok_or(PodAgentRefusal::UnboundToken)?;
 
     // The call to Kubernetes can be slow, so read the state again to pick up changes made in the meantime.
@@ -113,11 +125,27 @@ pub(super) async fn review_token(
 
     // A running pod keeps its login after its namespace has left the mesh.
     let has_agent = server.replica.state().state.cluster().agent_of_pod(method, pod_uid).is_some();
-    let namespace = &reviewed.account.namespace;
-    if !has_agent && !server.settings.inject.namespaces.contains(namespace) {
-        return Err(PodAgentRefusal::UnlistedNamespace(namespace.clone()).into());
+    if !has_agent {
+        check_enrolled(server, settings, &reviewed.account.namespace).await?;
     }
     Ok(reviewed)
+}
+
+/// Refuses a namespace that is neither listed nor labeled. `settings` are those of `inject.auth_method`.
+async fn check_enrolled(server: &ServerContext, settings: &Settings, namespace: &str) -> Result<(), ServiceError> {
+    let inject = &server.settings.inject;
+    if inject.namespaces.contains(namespace) {
+        return Ok(());
+    }
+    if !inject.enrolls_by_label {
+        return Err(PodAgentRefusal::UnlistedNamespace(namespace.into()).into());
+    }
+
+    let is_labeled = server.login.kubernetes.is_enrolled_by_label(&inject.auth_method, settings, namespace).await;
+    if !is_labeled.map_err(|error| map_kubernetes_error(&inject.auth_method, &error))? {
+        return Err(PodAgentRefusal::UnlabeledNamespace(namespace.into()).into());
+    }
+    Ok(())
 }
 
 /// Returns `inject.token_audience` if the token needs it. The claim is unverified, so it only selects the review.
@@ -135,7 +163,7 @@ fn injected_audience<'a>(
 }
 
 fn check_method(settings: &InjectConfig, method: &Name) -> Result<(), PodAgentRefusal> {
-    if settings.namespaces.is_empty() {
+    if !settings.admits_pod_agents() {
         return Err(PodAgentRefusal::Disabled);
     }
     if settings.auth_method != *method {
@@ -144,20 +172,12 @@ fn check_method(settings: &InjectConfig, method: &Name) -> Result<(), PodAgentRe
     Ok(())
 }
 
-fn proven_pod(settings: &InjectConfig, proof: &VerifiedIdentity) -> Result<ProvenPod, PodAgentRefusal> {
-    let method = settings.auth_method.clone();
-    let Some(account) = &proof.account else { return Err(PodAgentRefusal::NotKubernetes(method)) };
-
-    let namespace = account.namespace.clone();
-    if !settings.namespaces.contains(&namespace) {
-        return Err(PodAgentRefusal::UnlistedNamespace(namespace));
-    }
-
+fn proven_pod(method: Name, namespace: &str, proof: &VerifiedIdentity) -> Result<ProvenPod, PodAgentRefusal> {
     let pod_field = |field: &str| {
         let value = proof.fields["pod"][field].as_str().filter(|value| is_object_name(value));
         value.map(str::to_owned).ok_or(PodAgentRefusal::UnboundToken)
     };
-    Ok(ProvenPod { method, namespace, name: pod_field("name")?, uid: pod_field("uid")? })
+    Ok(ProvenPod { method, namespace: namespace.into(), name: pod_field("name")?, uid: pod_field("uid")? })
 }
 
 fn require_service(

@@ -30,6 +30,9 @@ const SERVER_PROBLEMS: &[(Section, Code, ReportField)] = &[
     (Section::Clients, Code::AgentFilesFailing, |report| &mut report.agent_files_problem),
     (Section::Clients, Code::CatalogOutdated, |report| &mut report.catalog_problem),
     (Section::Clients, Code::GatewayMissing, |report| &mut report.gateway_problem),
+    (Section::Clients, Code::PodWatchFailing, |report| &mut report.pod_watch_problem),
+    (Section::Clients, Code::PodLoginRefused, |report| &mut report.pod_login_problem),
+    (Section::Clients, Code::ServiceAccountShared, |report| &mut report.shared_account_problem),
     (Section::Clients, Code::ServerNotIssuing, |report| &mut report.issuing_problem),
 ];
 

@@ -39,7 +39,7 @@ const ELECTIONS: &str = "followers can start needless elections";
 const LOGINS: &str = "the same proxy is accepted by one server and refused by another";
 const POD_LOGINS: &str = "the same pod agent is admitted by one server and refused by another";
 
-const SHARED: [SharedSetting; 16] = [
+const SHARED: [SharedSetting; 17] = [
     SharedSetting {
         key: "default_intention_policy",
         scope: Scope::Federation,
@@ -107,17 +107,23 @@ const SHARED: [SharedSetting; 16] = [
         value: |config| Some(Vec::from_iter(config.inject.namespaces.iter().map(String::as_str)).join(",")),
     },
     SharedSetting {
+        key: "inject.enroll_by_label",
+        scope: Scope::Datacenter,
+        effect: POD_LOGINS,
+        value: |config| Some(config.inject.enrolls_by_label.to_string()),
+    },
+    SharedSetting {
         key: "inject.auth_method",
         scope: Scope::Datacenter,
         effect: POD_LOGINS,
-        value: |config| (!config.inject.namespaces.is_empty()).then(|| config.inject.auth_method.to_string()),
+        value: |config| config.inject.admits_pod_agents().then(|| config.inject.auth_method.to_string()),
     },
     SharedSetting {
         key: "inject.token_audience",
         scope: Scope::Datacenter,
         effect: POD_LOGINS,
         value: |config| {
-            (!config.inject.namespaces.is_empty()).then(|| config.inject.token_audience.clone().unwrap_or_default())
+            config.inject.admits_pod_agents().then(|| config.inject.token_audience.clone().unwrap_or_default())
         },
     },
     SharedSetting {

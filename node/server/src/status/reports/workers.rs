@@ -21,7 +21,7 @@ impl WorkerProblems {
     }
 
     /// Returns the problem of the oldest failing worker. Workers usually fail for the same cause.
-    pub(super) fn first(&self) -> Option<String> {
+    pub(crate) fn first(&self) -> Option<String> {
         self.0.lock().iter().filter_map(Weak::upgrade).find_map(|worker| worker.0.lock().clone())
     }
 }

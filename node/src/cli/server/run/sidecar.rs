@@ -91,7 +91,11 @@ impl SidecarStartup<'_> {
         loop {
             match self.start().await {
                 Err(error) if is_transient(&error) && Instant::now() < deadline => {
-                    tracing::warn!(error = %format_chain(&error), "cannot join the datacenter; retrying");
+                    tracing::warn!(
+                        error = %format_chain(&error),
+                        "cannot join the datacenter; retrying. If the servers' URL is wrong, inject the pod again with \
+                         `carrack inject --server-url`, or correct the servers' inject.server_url"
+                    );
                 }
                 result => return result,
             }
