@@ -4,7 +4,9 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{Settings, patch_pod};
+use crate::{
+    InjectError, Injection, Settings, annotations::INJECTED_BY_KEY, field::Field, patch_late_containers, patch_pod,
+};
 
 /// Maximum size of a review. The API server has the same limit for its own requests.
 pub const REVIEW_BYTES_MAX: usize = 3 << 20;
@@ -14,6 +16,7 @@ const VALUES_MAX: usize = 50_000;
 
 const API_VERSION: &str = "admission.k8s.io/v1";
 const KIND: &str = "AdmissionReview";
+const INJECTED_BY_WEBHOOK: &str = "webhook";
 
 /// A request body that cannot be answered with an AdmissionReview.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +77,7 @@ pub fn review(body: &[u8], settings: &Settings) -> Result<Value, ReviewError> {
 
 fn decide(request: &AdmissionRequest, settings: &Settings) -> Value {
     // Kubernetes cannot add containers to an existing pod.
-    let injection = if request.creates_pod() { patch_pod(&request.object, settings) } else { Ok(None) };
+    let injection = if request.creates_pod() { patch_new_pod(&request.object, settings) } else { Ok(None) };
 
     match injection {
         Ok(None) => json!({ "uid": request.uid, "allowed": true }),
@@ -91,6 +94,22 @@ fn decide(request: &AdmissionRequest, settings: &Settings) -> Value {
             "status": { "code": 400, "reason": "BadRequest", "message": error.to_string() },
         }),
     }
+}
+
+/// The API server sends a pod a second time if a later webhook has added a container.
+fn patch_new_pod(pod: &Value, settings: &Settings) -> Result<Option<Injection>, InjectError> {
+    let marker = Field::root(pod).member("metadata").member("annotations").member(INJECTED_BY_KEY);
+
+    if let Some(mut injection) = patch_pod(pod, settings)? {
+        injection.set(&marker, json!(INJECTED_BY_WEBHOOK));
+        return Ok(Some(injection));
+    }
+    if marker.value != INJECTED_BY_WEBHOOK {
+        return Ok(None);
+    }
+
+    let injection = patch_late_containers(pod, settings);
+    Ok(Some(injection).filter(|injection| !injection.operations.is_empty()))
 }
 
 /// Returns an upper bound of the number of nested values in a JSON text, without allocating them.
@@ -138,12 +157,59 @@ mod tests {
     #[test]
     fn annotated_pod_gets_its_patch_in_base64() {
         let request = request("true");
-        let injection = patch_pod(&request["request"]["object"], &settings()).unwrap().unwrap();
+        let injection = patch_new_pod(&request["request"]["object"], &settings()).unwrap().unwrap();
 
         let response = respond(&request).unwrap();
         let patch = STANDARD.decode(response["patch"].as_str().unwrap()).unwrap();
         assert_eq!(response["uid"], "7");
         assert_eq!(serde_json::from_slice::<Value>(&patch).unwrap(), json!(injection.operations));
+    }
+
+    /// Injects the pod, adds a container, and returns the pod after a second call.
+    fn reinvoke_with(
+        container: Value,
+        inject: fn(&Value, &Settings) -> Result<Option<Injection>, InjectError>,
+    ) -> Value {
+        let mut pod = request("true")["request"]["object"].take();
+        pod["metadata"]["annotations"]["consul.hashicorp.com/connect-service-upstreams"] = json!("db:5432");
+        inject(&pod, &settings()).unwrap().unwrap().apply(&mut pod);
+        assert_eq!(patch_new_pod(&pod, &settings()), Ok(None));
+
+        pod["spec"]["containers"].as_array_mut().unwrap().push(container);
+        if let Some(injection) = patch_new_pod(&pod, &settings()).unwrap() {
+            injection.apply(&mut pod);
+        }
+        pod
+    }
+
+    #[test]
+    fn a_later_webhooks_container_gets_the_socket_and_the_variables() {
+        let pod = reinvoke_with(json!({ "name": "late" }), patch_new_pod);
+        let containers = &pod["spec"]["containers"];
+
+        assert_eq!(containers[1]["volumeMounts"], containers[0]["volumeMounts"]);
+        assert_eq!(containers[1]["env"], containers[0]["env"]);
+        assert_eq!(containers[1]["env"][2]["value"], "5432");
+    }
+
+    #[test]
+    fn a_pod_from_carrack_inject_is_never_changed() {
+        let pod = reinvoke_with(json!({ "name": "late" }), patch_pod);
+        assert_eq!(pod["spec"]["containers"][1], json!({ "name": "late" }));
+    }
+
+    #[test]
+    fn a_late_containers_collision_is_only_a_warning() {
+        for (container, cause) in [
+            (
+                json!({ "name": "late", "volumeMounts": [{ "name": "own", "mountPath": "/run/carrack" }] }),
+                "/run/carrack",
+            ),
+            (json!({ "name": "late", "ports": [{ "containerPort": 5432 }] }), "port 5432"),
+        ] {
+            let pod = reinvoke_with(container, patch_new_pod);
+            assert!(pod["metadata"]["annotations"]["carrack.internal/warnings"].as_str().unwrap().contains(cause));
+        }
     }
 
     #[test]

@@ -26,7 +26,11 @@ pub(crate) const CPU_REQUEST: &str = "sidecar-proxy-cpu-request";
 pub(crate) const CPU_LIMIT: &str = "sidecar-proxy-cpu-limit";
 pub(crate) const MEMORY_REQUEST: &str = "sidecar-proxy-memory-request";
 pub(crate) const MEMORY_LIMIT: &str = "sidecar-proxy-memory-limit";
-const SUPPORTED: [&str; 10] = [
+pub(crate) const AGENT_CPU_REQUEST: &str = "sidecar-agent-cpu-request";
+pub(crate) const AGENT_CPU_LIMIT: &str = "sidecar-agent-cpu-limit";
+pub(crate) const AGENT_MEMORY_REQUEST: &str = "sidecar-agent-memory-request";
+pub(crate) const AGENT_MEMORY_LIMIT: &str = "sidecar-agent-memory-limit";
+const SUPPORTED: [&str; 14] = [
     INJECT,
     STATUS,
     SERVICE,
@@ -37,12 +41,22 @@ const SUPPORTED: [&str; 10] = [
     CPU_LIMIT,
     MEMORY_REQUEST,
     MEMORY_LIMIT,
+    AGENT_CPU_REQUEST,
+    AGENT_CPU_LIMIT,
+    AGENT_MEMORY_REQUEST,
+    AGENT_MEMORY_LIMIT,
 ];
 
 /// The full name of the annotation that passes the configured CA certificates to the agent.
 pub(crate) const SERVER_CA_KEY: &str = "carrack.internal/server-ca";
 /// The full name of the annotation that makes the proxy connect to the application only on loopback.
 pub(crate) const FORWARD_TO_KEY: &str = "carrack.internal/forward-to";
+/// The full name of the annotation that makes the proxy ignore the pod's readiness and its Services.
+pub(crate) const HEALTH_KEY: &str = "carrack.internal/health";
+/// The full name of the annotation that repeats the warnings. A controller that creates a pod discards them.
+pub(crate) const WARNINGS_KEY: &str = "carrack.internal/warnings";
+/// The full name of the annotation that marks the webhook's own pods, for which the API server may call it again.
+pub(crate) const INJECTED_BY_KEY: &str = "carrack.internal/injected-by";
 /// Consul's injector skips a pod with any status, and its endpoints controller registers only the status `injected`.
 const INJECTED_STATUS: &str = "carrack";
 
@@ -57,7 +71,9 @@ pub(crate) struct Annotations {
     pub(crate) port: Option<PortSelector>,
     pub(crate) upstreams: Vec<Upstream>,
     pub(crate) proxy_resources: Resources,
+    pub(crate) agent_resources: Resources,
     pub(crate) forwards_to_localhost: bool,
+    pub(crate) has_own_health_check: bool,
 }
 
 pub(crate) enum PortSelector {
@@ -87,7 +103,12 @@ impl Annotations {
                 cpu: parse_allocation(map, &settings.resources.cpu, CPU_REQUEST, CPU_LIMIT)?,
                 memory: parse_allocation(map, &settings.resources.memory, MEMORY_REQUEST, MEMORY_LIMIT)?,
             },
+            agent_resources: Resources {
+                cpu: parse_allocation(map, &settings.resources.cpu, AGENT_CPU_REQUEST, AGENT_CPU_LIMIT)?,
+                memory: parse_allocation(map, &settings.resources.memory, AGENT_MEMORY_REQUEST, AGENT_MEMORY_LIMIT)?,
+            },
             forwards_to_localhost: opts_out(map, FORWARD_TO_KEY, ["pod", "localhost"])?,
+            has_own_health_check: opts_out(map, HEALTH_KEY, ["kubernetes", "proxy"])?,
         })
     }
 }
@@ -129,6 +150,18 @@ pub(crate) fn warn_about_unsupported(map: &Field<'_>, injection: &mut Injection)
     for name in consul_names.filter(|name| !SUPPORTED.contains(name)) {
         injection.warn(format!("carrack ignores the annotation {PREFIX}{}", excerpt(name)));
     }
+}
+
+/// Puts the warnings on the pod, one per line.
+pub(crate) fn record_warnings(map: &Field<'_>, injection: &mut Injection) {
+    if injection.warnings.is_empty() {
+        return;
+    }
+
+    let earlier = read_key(map, WARNINGS_KEY).unwrap_or_default();
+    let new = injection.warnings.iter().map(String::as_str).filter(|warning| !earlier.contains(warning));
+    let lines = Vec::from_iter(earlier.lines().chain(new));
+    injection.set(&map.member(WARNINGS_KEY), json!(lines.join("\n")));
 }
 
 pub(crate) fn full_name(name: &str) -> String {

@@ -9,15 +9,18 @@ use crate::{
     annotations::{UPSTREAM_HOST, Upstream},
     error::excerpt,
     pod::{Container, Pod},
-    sidecars::{SOCKET_DIRECTORY, SOCKET_PATH, read_only_socket_mount},
+    ports,
+    sidecars::{SOCKET_DIRECTORY, SOCKET_PATH, SOCKET_VOLUME, read_only_socket_mount},
 };
 
 /// Maximum number of variables for all containers together. It bounds the size of the patch.
 pub(crate) const VARIABLES_MAX: usize = 2048;
 /// How long the application keeps serving while its deregistration reaches the clients.
-const PRE_STOP_SLEEP_SECONDS: i64 = 5;
-/// With a shorter grace period, the sleep would take most of the application's time to shut down.
-const GRACE_SECONDS_MIN: i64 = 2 * PRE_STOP_SLEEP_SECONDS;
+const PRE_STOP_SLEEP_SECONDS: u64 = 5;
+/// With a shorter grace period, the sleep would take all of the application's time to shut down.
+const GRACE_SECONDS_MIN: i64 = 2;
+/// Kubernetes' default.
+const GRACE_SECONDS_DEFAULT: i64 = 30;
 
 struct Variable {
     name: String,
@@ -30,12 +33,43 @@ pub(crate) fn connect_containers(
     upstreams: &[Upstream],
     injection: &mut Injection,
 ) -> Result<(), InjectError> {
+    connect(&Vec::from_iter(&pod.containers), upstreams, injection)
+}
+
+/// Does the same for the containers of an injected pod that lack the socket.
+pub(crate) fn connect_late_containers(
+    pod: &Pod<'_>,
+    upstreams: &[Upstream],
+    injection: &mut Injection,
+) -> Result<(), InjectError> {
+    let mut late = Vec::new();
+    for container in &pod.containers {
+        if !container.field.member("volumeMounts").item_strings("name")?.contains(&SOCKET_VOLUME) {
+            late.push(container);
+        }
+    }
+
+    // A mount of a missing volume would make the pod invalid.
+    let has_socket = pod.spec.member("volumes").item_strings("name")?.contains(&SOCKET_VOLUME);
+    if late.is_empty() || !has_socket {
+        return Ok(());
+    }
+
+    connect(&late, upstreams, injection)?;
+    ports::check_collisions(late, None, upstreams)
+}
+
+fn connect(
+    containers: &[&Container<'_>],
+    upstreams: &[Upstream],
+    injection: &mut Injection,
+) -> Result<(), InjectError> {
     let variables = mesh_variables(upstreams, injection);
-    if variables.len() * pod.containers.len() > VARIABLES_MAX {
+    if variables.len() * containers.len() > VARIABLES_MAX {
         return Err(InjectError::TooManyVariables);
     }
 
-    for container in &pod.containers {
+    for container in containers {
         mount_socket(container, injection)?;
         prepend_variables(container, &variables, injection)?;
     }
@@ -103,7 +137,8 @@ fn is_in_socket_directory(path: &str) -> bool {
     SOCKET_DIRECTORY.split('/').skip(1).all(|expected| segments.next() == Some(expected))
 }
 
-/// Delays SIGTERM for the serving container, unless it has its own `preStop` hook or a short grace period.
+/// Delays SIGTERM for the serving container, unless it has its own `preStop` hook. The delay takes at most half of
+/// the grace period, rounded up.
 pub(crate) fn delay_termination(
     pod: &Pod<'_>,
     container: &Container<'_>,
@@ -111,12 +146,13 @@ pub(crate) fn delay_termination(
 ) -> Result<(), InjectError> {
     let lifecycle = container.field.member("lifecycle");
     let pre_stop = lifecycle.member("preStop");
-    let grace_seconds = pod.spec.value["terminationGracePeriodSeconds"].as_i64();
-    if !pre_stop.value.is_null() || grace_seconds.is_some_and(|seconds| seconds < GRACE_SECONDS_MIN) {
+    let grace_seconds = pod.spec.value["terminationGracePeriodSeconds"].as_i64().unwrap_or(GRACE_SECONDS_DEFAULT);
+    if !pre_stop.value.is_null() || grace_seconds < GRACE_SECONDS_MIN {
         return Ok(());
     }
 
-    let hook = json!({"sleep": {"seconds": PRE_STOP_SLEEP_SECONDS}});
+    let seconds = grace_seconds.unsigned_abs().div_ceil(2).min(PRE_STOP_SLEEP_SECONDS);
+    let hook = json!({"sleep": {"seconds": seconds}});
     match lifecycle.value {
         Value::Null => injection.set(&lifecycle, json!({"preStop": hook})),
         Value::Object(_) => injection.set(&pre_stop, hook),

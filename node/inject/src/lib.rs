@@ -23,7 +23,7 @@ mod tests;
 
 use serde_json::Value;
 
-use self::{annotations::Annotations, field::Field, pod::Pod, readiness::HttpCheck, sidecars::Sidecars};
+use self::{annotations::Annotations, field::Field, pod::Pod, readiness::HealthCheck, sidecars::Sidecars};
 pub use self::{
     error::{InjectError, PortOwner},
     injection::{AddOperation, Injection},
@@ -48,8 +48,8 @@ pub fn patch_pod(pod: &Value, settings: &Settings) -> Result<Option<Injection>, 
 
     let mut injection = Injection::default();
     let service_port = ports::select_service_port(&pod, annotations.port.as_ref(), &mut injection)?;
-    let check = service_port.and_then(|port| HttpCheck::from_readiness_probe(port, &mut injection));
-    ports::check_collisions(&pod, service_port, &annotations.upstreams)?;
+    let health = service_port.map(|port| HealthCheck::new(&pod, port, &annotations, &mut injection));
+    ports::check_collisions(&pod.containers, service_port, &annotations.upstreams)?;
     ports::warn_about_privileged_ports(&pod, &annotations.upstreams, &mut injection)?;
 
     // Inserting the sidecars shifts the indexes of the pod's init containers, so those are patched first.
@@ -58,9 +58,28 @@ pub fn patch_pod(pod: &Value, settings: &Settings) -> Result<Option<Injection>, 
         application::delay_termination(&pod, port.container, &mut injection)?;
     }
 
-    Sidecars { settings, pod: &pod, annotations: &annotations, service_port, check }.add_to(&mut injection);
+    Sidecars { settings, pod: &pod, annotations: &annotations, service_port, health }.add_to(&mut injection);
     annotations::mark_injected(&annotation_map, settings, &mut injection);
     annotations::warn_about_unsupported(&annotation_map, &mut injection);
+    annotations::record_warnings(&annotation_map, &mut injection);
 
     Ok(Some(injection))
+}
+
+/// Returns the patch for the containers that another webhook has added to an injected pod. Problems are only warnings,
+/// because the pod works without that patch.
+fn patch_late_containers(pod: &Value, settings: &Settings) -> Injection {
+    let root = Field::root(pod);
+    let annotation_map = root.member("metadata").member("annotations");
+
+    let mut injection = Injection::default();
+    let connected = Annotations::parse(&annotation_map, settings).and_then(|annotations| {
+        application::connect_late_containers(&Pod::parse(&root)?, &annotations.upstreams, &mut injection)
+    });
+    if let Err(error) = connected {
+        injection.warn(format!("a container that another webhook has added may be unable to use the mesh: {error}"));
+    }
+
+    annotations::record_warnings(&annotation_map, &mut injection);
+    injection
 }

@@ -9,6 +9,7 @@ mod error;
 mod parse;
 mod scalar;
 mod screening;
+mod shared_accounts;
 mod tree;
 mod workloads;
 mod write;

@@ -1,6 +1,6 @@
 //! Selects the application's port, and checks that the sidecars can bind theirs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     InjectError, Injection, PortOwner,
@@ -50,7 +50,17 @@ fn default_port<'a>(pod: &'a Pod<'a>, injection: &mut Injection) -> Option<Servi
         ));
     }
 
-    number.map(|number| ServicePort { number, container })
+    let number = number?;
+    let declared = BTreeSet::from_iter(pod.running_containers().flat_map(Container::tcp_ports));
+    if declared.len() > 1 {
+        injection.warn(format!(
+            "the pod declares {} TCP ports, and the mesh forwards only to the first, {number}; confirm or change that \
+             with {PREFIX}{SERVICE_PORT}",
+            declared.len()
+        ));
+    }
+
+    Some(ServicePort { number, container })
 }
 
 /// Returns the first selected TCP port. A pod can declare the same number for several protocols.
@@ -78,13 +88,13 @@ fn undeclared_port<'a>(pod: &'a Pod<'a>, number: u16) -> ServicePort<'a> {
 
 /// Refuses a TCP port that a sidecar would share with another listener. Collisions among the pod's own containers do
 /// not affect injection.
-pub(crate) fn check_collisions(
-    pod: &Pod<'_>,
+pub(crate) fn check_collisions<'a>(
+    containers: impl IntoIterator<Item = &'a Container<'a>>,
     service_port: Option<ServicePort<'_>>,
     upstreams: &[Upstream],
 ) -> Result<(), InjectError> {
     let mut application_ports = BTreeMap::from_iter(service_port.map(|port| (port.number, PortOwner::Service)));
-    for container in &pod.containers {
+    for container in containers {
         for port in container.tcp_ports() {
             application_ports.insert(port, PortOwner::Container(container.name.clone()));
         }

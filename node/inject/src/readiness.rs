@@ -1,13 +1,26 @@
-//! Converts the application's readiness probe to the proxy's health check.
+//! Decides how the proxy checks the application. It follows the pod's readiness, and has its own check for the time
+//! when the servers have not reported that.
 
 use serde_json::Value;
 
-use crate::{Injection, pod::Container, ports::ServicePort};
+use crate::{
+    Injection,
+    annotations::Annotations,
+    pod::{Container, Pod},
+    ports::ServicePort,
+};
 
 /// The limit of `carrack proxy --check`.
 const URL_BYTES_MAX: usize = 2048;
 /// The punctuation that stays unescaped in a path or query.
 const URL_PUNCTUATION: &[u8] = b"-._~!$&'()*+,;=:@/?[]";
+
+pub(crate) struct HealthCheck {
+    /// `None` means a TCP check of the service's port.
+    pub(crate) http: Option<HttpCheck>,
+    /// The value of `carrack proxy --follow-pod`, unless the pod has opted out.
+    pub(crate) follow_pod: Option<&'static str>,
+}
 
 /// An HTTP check that requests the same resource as the kubelet.
 pub(crate) struct HttpCheck {
@@ -31,26 +44,55 @@ enum UnsupportedProbe {
     TooLong,
 }
 
+impl HealthCheck {
+    pub(crate) fn new(
+        pod: &Pod<'_>,
+        port: ServicePort<'_>,
+        annotations: &Annotations,
+        injection: &mut Injection,
+    ) -> Self {
+        let converted = HttpCheck::from_readiness_probe(port);
+
+        if annotations.has_own_health_check {
+            if let Err(reason) = &converted {
+                injection.warn(format!(
+                    "the readiness probe of the container `{}` {reason}, so the mesh checks only that port {} accepts \
+                     connections",
+                    port.container.name, port.number
+                ));
+            }
+            return Self { http: converted.unwrap_or_default(), follow_pod: None };
+        }
+
+        // The proxy's check may stand in for the first readiness only if it tests everything that the kubelet does.
+        let is_equivalent = converted.is_ok() && !has_other_conditions(pod, port.container);
+        let follow_pod = if is_equivalent { "once-ready" } else { "always" };
+        Self { http: converted.unwrap_or_default(), follow_pod: Some(follow_pod) }
+    }
+}
+
+/// Returns whether the pod's readiness depends on more than the serving container's readiness probe.
+fn has_other_conditions(pod: &Pod<'_>, serving: &Container<'_>) -> bool {
+    let has_gates = pod.spec.value["readinessGates"].as_array().is_some_and(|gates| !gates.is_empty());
+
+    let has_other_probe = pod.running_containers().any(|container| {
+        let has_probe = |kind: &str| !container.field.value[kind].is_null();
+        let is_serving = container.field.pointer == serving.field.pointer;
+        has_probe("startupProbe") || (has_probe("readinessProbe") && !is_serving)
+    });
+    has_gates || has_other_probe
+}
+
 impl HttpCheck {
-    /// Returns `None` if the proxy must use its default, a TCP check of the service's port.
-    pub(crate) fn from_readiness_probe(port: ServicePort<'_>, injection: &mut Injection) -> Option<Self> {
+    /// Returns `None` if the proxy's default, a TCP check of the service's port, does what the probe does.
+    fn from_readiness_probe(port: ServicePort<'_>) -> Result<Option<Self>, UnsupportedProbe> {
         let ServicePort { number, container } = port;
         let probe = &container.field.value["readinessProbe"];
         if probe.is_null() || container.probe_port(&probe["tcpSocket"]) == Some(number) {
-            return None;
+            return Ok(None);
         }
 
-        match Self::from_action(&probe["httpGet"], container) {
-            Ok(check) => Some(check),
-            Err(reason) => {
-                injection.warn(format!(
-                    "the readiness probe of the container `{}` {reason}, so the mesh checks only that port {number} \
-                     accepts connections",
-                    container.name
-                ));
-                None
-            }
-        }
+        Self::from_action(&probe["httpGet"], container).map(Some)
     }
 
     fn from_action(action: &Value, container: &Container<'_>) -> Result<Self, UnsupportedProbe> {

@@ -155,3 +155,18 @@ impl Resources {
         resources
     }
 }
+
+/// Returns whether a container has the limits of Kubernetes' QoS class Guaranteed, and equal requests.
+pub(crate) fn is_guaranteed(container: &Value) -> bool {
+    let amount = |bound: &str, resource: &str| match &container["resources"][bound][resource] {
+        Value::String(text) => Quantity::parse(text).map(|quantity| quantity.amount),
+        number => number.as_f64(),
+    };
+
+    ["cpu", "memory"].into_iter().all(|resource| {
+        let Some(limit) = amount("limits", resource).filter(|limit| *limit > 0.0) else { return false };
+
+        // An absent request defaults to the limit.
+        amount("requests", resource).is_none_or(|request| request.total_cmp(&limit).is_eq())
+    })
+}

@@ -1,17 +1,18 @@
 //! The two native sidecar containers, and their volumes.
 
+use carrack_authority::catalog::selection::{FOLLOW_POD_VARIABLE, MTLS_PORT_NAME, PROXY_CONTAINER as PROXY};
 use serde_json::{Value, json};
 
 use crate::{
     InjectError, Injection, Settings,
-    annotations::{Annotations, SERVER_CA_KEY},
+    annotations::{Annotations, PREFIX, SERVER_CA_KEY},
     pod::Pod,
     ports::ServicePort,
-    readiness::HttpCheck,
+    readiness::HealthCheck,
+    resources,
 };
 
 const AGENT: &str = "carrack-agent";
-const PROXY: &str = "carrack-proxy";
 
 /// The same port as in Consul, so that existing NetworkPolicies keep working.
 const INBOUND_PORT: u16 = 20000;
@@ -20,7 +21,7 @@ const AGENT_METRICS_PORT: u16 = 20201;
 pub(crate) const RESERVED_PORTS: [(u16, &str); 3] =
     [(INBOUND_PORT, PROXY), (PROXY_METRICS_PORT, PROXY), (AGENT_METRICS_PORT, AGENT)];
 
-const SOCKET_VOLUME: &str = "carrack-socket";
+pub(crate) const SOCKET_VOLUME: &str = "carrack-socket";
 const DATA_VOLUME: &str = "carrack-agent-data";
 const TOKEN_VOLUME: &str = "carrack-agent-token";
 const CA_VOLUME: &str = "carrack-agent-ca";
@@ -61,7 +62,8 @@ pub(crate) struct Sidecars<'a> {
     pub(crate) pod: &'a Pod<'a>,
     pub(crate) annotations: &'a Annotations,
     pub(crate) service_port: Option<ServicePort<'a>>,
-    pub(crate) check: Option<HttpCheck>,
+    /// `None` for a pod without a service port.
+    pub(crate) health: Option<HealthCheck>,
 }
 
 /// Refuses a pod that cannot run the sidecars, or that already uses their names.
@@ -95,15 +97,32 @@ impl Sidecars<'_> {
         } else {
             injection.warn("the pod has neither a service port nor upstreams, so it gets an agent but no proxy".into());
         }
+        self.warn_about_qos_class(&containers, injection);
 
         injection.prepend(&self.pod.spec.member("initContainers"), containers);
         injection.append(&self.pod.spec.member("volumes"), self.volumes());
     }
 
+    fn warn_about_qos_class(&self, sidecars: &[Value], injection: &mut Injection) {
+        // If the pod has its own resources, they decide its class.
+        let has_pod_resources = !self.pod.spec.value["resources"].is_null();
+        let mut own_containers = self.pod.containers.iter().map(|container| container.field.value);
+        if has_pod_resources || !own_containers.all(resources::is_guaranteed) {
+            return;
+        }
+
+        if !sidecars.iter().all(resources::is_guaranteed) {
+            injection.warn(format!(
+                "the sidecars change the pod's QoS class from Guaranteed to Burstable; to keep it, give both equal \
+                 requests and limits with {PREFIX}sidecar-{{agent,proxy}}-{{cpu,memory}}-{{request,limit}}"
+            ));
+        }
+    }
+
     fn agent(&self) -> Value {
         let mut agent = self.base_container(AGENT);
         agent["env"] = shared_variables().into();
-        agent["resources"] = self.settings.resources.to_json();
+        agent["resources"] = self.annotations.agent_resources.to_json();
         agent["ports"] = json!([{"name": AGENT, "containerPort": AGENT_METRICS_PORT}]);
         agent["startupProbe"] = startup_probe("/readyz", AGENT_METRICS_PORT);
 
@@ -141,7 +160,7 @@ impl Sidecars<'_> {
 
         let mut ports = vec![json!({"name": PROXY, "containerPort": PROXY_METRICS_PORT})];
         if self.service_port.is_some() {
-            ports.push(json!({"name": "carrack-mtls", "containerPort": INBOUND_PORT}));
+            ports.push(json!({"name": MTLS_PORT_NAME, "containerPort": INBOUND_PORT}));
 
             // A sidecar receives SIGTERM only after the application exits, but its hook runs immediately.
             let command = json!([IMAGE_BINARY, "proxy", "--deregister", format!("--socket={SOCKET_PATH}")]);
@@ -171,7 +190,7 @@ impl Sidecars<'_> {
                 format!("--register-address=$({IP_VARIABLE})"),
             ]);
         }
-        if let Some(check) = &self.check {
+        if let Some(HealthCheck { http: Some(check), .. }) = &self.health {
             arguments.extend([format!("--check={}", check.to_argument()), "--check-allow-redirects".into()]);
         }
 
@@ -186,6 +205,9 @@ impl Sidecars<'_> {
         let mut variables = Vec::new();
         if self.service_port.is_some() && !self.annotations.forwards_to_localhost {
             variables.push(pod_field_variable(POD_ADDRESSES_VARIABLE, "status.podIPs"));
+        }
+        if let Some(HealthCheck { follow_pod: Some(mode), .. }) = &self.health {
+            variables.push(json!({"name": FOLLOW_POD_VARIABLE, "value": mode}));
         }
         variables
     }

@@ -1,6 +1,6 @@
 //! Finds and patches the pod or pod template of each built-in workload, and warns about annotations without effect.
 
-use super::{error::ManifestProblem, tree::Node};
+use super::{error::ManifestProblem, shared_accounts::SharedAccounts, tree::Node};
 use crate::{
     Settings,
     annotations::{self, INJECT, PREFIX},
@@ -48,12 +48,13 @@ impl ObjectType {
 pub(super) struct WorkloadPatcher<'a> {
     settings: &'a Settings,
     injected_pods: usize,
+    shared_accounts: SharedAccounts,
     warnings: Vec<String>,
 }
 
 impl<'a> WorkloadPatcher<'a> {
-    pub(super) const fn new(settings: &'a Settings) -> Self {
-        Self { settings, injected_pods: 0, warnings: Vec::new() }
+    pub(super) fn new(settings: &'a Settings) -> Self {
+        Self { settings, injected_pods: 0, shared_accounts: SharedAccounts::default(), warnings: Vec::new() }
     }
 
     /// Returns whether the object was changed.
@@ -70,6 +71,8 @@ impl<'a> WorkloadPatcher<'a> {
                  all of them are already injected"
             ));
         }
+
+        self.warnings.extend(self.shared_accounts.warnings());
         self.warnings
     }
 
@@ -86,13 +89,18 @@ impl<'a> WorkloadPatcher<'a> {
         let name = object.text(&["metadata", "name"]).or_else(|| object.text(&["metadata", "generateName"]));
         let label = format!("{} {}", object_type.kind, name.unwrap_or("without a name"));
 
+        let namespace = object.text(&["metadata", "namespace"]).unwrap_or_default().to_owned();
+        if object_type.api_version == "v1" && object_type.kind == "Service" {
+            self.shared_accounts.add_service(&namespace, &object.to_json());
+        }
+
         let Some(path) = object_type.pod_path() else {
             self.check_unsupported_kind(object, &label);
             return Ok(());
         };
 
         self.check_annotation_location(object, path, &label);
-        object.find_mut(path).map_or(Ok(()), |pod| self.add_sidecars(pod, &label))
+        object.find_mut(path).map_or(Ok(()), |pod| self.add_sidecars(pod, &namespace, &label))
     }
 
     fn check_unsupported_kind(&mut self, object: &Node, label: &str) {
@@ -116,7 +124,7 @@ impl<'a> WorkloadPatcher<'a> {
         }
     }
 
-    fn add_sidecars(&mut self, pod: &mut Node, label: &str) -> Result<(), ManifestProblem> {
+    fn add_sidecars(&mut self, pod: &mut Node, namespace: &str, label: &str) -> Result<(), ManifestProblem> {
         let refused = |cause| ManifestProblem::Pod { object: label.into(), cause: Box::new(cause) };
         let Some(injection) = patch_pod(&pod.to_json(), self.settings).map_err(refused)? else { return Ok(()) };
 
@@ -131,6 +139,7 @@ impl<'a> WorkloadPatcher<'a> {
             }
         }
 
+        self.shared_accounts.add_pod(namespace, label, &pod.to_json());
         self.warnings.extend(injection.warnings.iter().map(|warning| format!("{label}: {warning}")));
         Ok(())
     }

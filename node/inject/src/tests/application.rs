@@ -82,7 +82,10 @@ fn the_sleep_is_added_without_a_hook_and_with_enough_grace() {
     let own = json!({"exec": {"command": ["true"]}});
 
     assert_eq!(lifecycle(pod().with_spec("terminationGracePeriodSeconds", json!(10))), json!({"preStop": sleep}));
-    assert!(lifecycle(pod().with_spec("terminationGracePeriodSeconds", json!(9))).is_null());
+    for (grace, seconds) in [(5, Some(3)), (2, Some(1)), (1, None), (-9, None)] {
+        let lifecycle = lifecycle(pod().with_spec("terminationGracePeriodSeconds", json!(grace)));
+        assert_eq!(lifecycle["preStop"]["sleep"]["seconds"].as_u64(), seconds);
+    }
 
     let with_hook = |name: &str| pod().with_container("lifecycle", json!({name: own}));
     assert_eq!(lifecycle(with_hook("preStop")), json!({"preStop": own}));

@@ -72,3 +72,17 @@ fn a_privileged_upstream_port_warns_unless_the_sysctl_allows_it() {
     let context = json!({"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "80"}]});
     assert!(pod.with_spec("securityContext", context).inject().warnings.is_empty());
 }
+
+#[test]
+fn a_guessed_port_gets_a_warning_that_is_also_on_the_pod() {
+    let pod = pod().with_container("ports", json!([{"name": "metrics", "containerPort": 9090}, {"containerPort": 80}]));
+
+    let guessed = pod.clone().inject();
+    guessed.assert_warns("only to the first, 9090");
+    assert_eq!(guessed.json["metadata"]["annotations"]["carrack.internal/warnings"], guessed.warnings[0]);
+
+    let chosen = pod.with_annotation(SERVICE_PORT, "80").inject();
+    assert!(
+        chosen.warnings.is_empty() && chosen.json["metadata"]["annotations"]["carrack.internal/warnings"].is_null()
+    );
+}

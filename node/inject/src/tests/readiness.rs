@@ -1,6 +1,11 @@
 //! The conversion of readiness probes to health checks.
 
 use super::*;
+use crate::annotations::HEALTH_KEY;
+
+fn follow_mode(injected: &InjectedPod) -> Option<&str> {
+    injected.proxy_variable("CARRACK_FOLLOW_POD")?["value"].as_str()
+}
 
 fn inject_with_probe(probe: Value) -> InjectedPod {
     let injected = pod().with_container("readinessProbe", probe.clone()).inject();
@@ -32,7 +37,7 @@ fn a_probe_can_have_its_own_port_and_explicit_defaults() {
 }
 
 #[test]
-fn other_probes_fall_back_to_tcp_with_a_warning() {
+fn other_probes_need_the_pods_readiness_or_get_a_warning() {
     for (probe, reason) in [
         (json!({"exec": {"command": ["true"]}}), "not an httpGet"),
         (json!({"grpc": {"port": 8080}}), "not an httpGet"),
@@ -44,13 +49,31 @@ fn other_probes_fall_back_to_tcp_with_a_warning() {
         (json!({"httpGet": {"port": "admin"}}), "unknown port"),
         (json!({"httpGet": {"port": 8080, "path": "a".repeat(3000)}}), "2048 bytes"),
     ] {
-        let injected = inject_with_probe(probe);
-        assert!(injected.proxy_flag("--check").is_empty(), "{reason}");
-        injected.assert_warns(reason);
+        let injected = inject_with_probe(probe.clone());
+        assert!(injected.proxy_flag("--check").is_empty() && injected.warnings.is_empty(), "{reason}");
+        assert_eq!(follow_mode(&injected), Some("always"));
+
+        let opted_out = pod().with_container("readinessProbe", probe).with_own_annotation(HEALTH_KEY, "proxy").inject();
+        assert_eq!(follow_mode(&opted_out), None);
+        opted_out.assert_warns(reason);
     }
 }
 
 #[test]
-fn a_tcp_probe_of_the_service_port_needs_no_warning() {
-    assert!(inject_with_probe(json!({"tcpSocket": {"port": "http"}})).warnings.is_empty());
+fn the_proxys_check_stands_in_for_the_first_readiness_only_if_it_is_equivalent() {
+    let probe = json!({"tcpSocket": {"port": "http"}});
+    for injected in
+        [pod().inject(), inject_with_probe(probe.clone()), inject_with_probe(json!({"httpGet": {"port": 9}}))]
+    {
+        assert_eq!(follow_mode(&injected), Some("once-ready"));
+    }
+
+    let other_container = json!([{"name": "cache", "restartPolicy": "Always", "readinessProbe": probe}]);
+    for pod in [
+        pod().with_container("startupProbe", probe),
+        pod().with_spec("initContainers", other_container),
+        pod().with_spec("readinessGates", json!([{"conditionType": "example.test/warm"}])),
+    ] {
+        assert_eq!(follow_mode(&pod.inject()), Some("always"));
+    }
 }

@@ -122,3 +122,23 @@ fn the_token_has_its_own_audience_unless_the_setting_is_empty() {
     assert_eq!(token(Some("https://ca.test"))["audience"], "https://ca.test");
     assert_eq!(token(Some("")), json!({"path": "token", "expirationSeconds": 3600}));
 }
+
+#[test]
+fn a_guaranteed_pod_gets_a_warning_until_both_sidecars_are_sized() {
+    let resources = json!({"requests": {"cpu": "1000m"}, "limits": {"cpu": 1, "memory": "1Gi"}});
+    let mut pod = pod().with_container("resources", resources);
+
+    for sidecar in ["proxy", "agent"] {
+        pod.clone().inject().assert_warns("Guaranteed to Burstable");
+
+        for (resource, quantity) in [("cpu", "100m"), ("memory", "64Mi")] {
+            for bound in ["request", "limit"] {
+                pod = pod.with_annotation(&format!("sidecar-{sidecar}-{resource}-{bound}"), quantity);
+            }
+        }
+    }
+
+    let injected = pod.inject();
+    assert_eq!(injected.agent()["resources"]["limits"], json!({"cpu": "100m", "memory": "64Mi"}));
+    assert!(injected.warnings.is_empty());
+}
