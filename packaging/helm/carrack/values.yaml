@@ -171,6 +171,11 @@ agent:
 injector:
   # Existing namespaces whose pods may have sidecars, except for this release's namespace and kube-system.
   namespaces: []
+  # Also enrolls each namespace with the label carrack.internal/mesh=annotated. The servers can then read all
+  # Namespaces, Pods and Services.
+  enrollByLabel: false
+  # With false, containers that later webhooks add get neither the agent's socket nor the upstreams' variables.
+  reinvoke: true
   # With false, there is no admission webhook, and you add the sidecars with `carrack inject`.
   webhook: true
   # The cpu and memory of each sidecar. Default: {requests: {cpu: 10m, memory: 32Mi}}.

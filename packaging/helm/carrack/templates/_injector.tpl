@@ -5,7 +5,8 @@
 
 {{- $namespaces := $injector.namespaces | default list | uniq | sortAlpha }}
 {{- $_ := set $injector "namespaces" $namespaces }}
-{{- $_ := set $injector "webhook" (and (not (empty $namespaces)) (dig "webhook" true $injector)) }}
+{{- $byLabel := dig "enrollByLabel" false $injector }}
+{{- $_ := set $injector "webhook" (and (or $byLabel (not (empty $namespaces))) (dig "webhook" true $injector)) }}
 {{- $_ := set $injector "tokenAudience" (dig "tokenAudience" "carrack" $injector) }}
 {{- $_ := set $injector "publishesCA" (and $injector.webhook (empty $injector.caBundle)) }}
 
@@ -14,11 +15,26 @@
 {{- $namespaces = append $namespaces .Release.Namespace }}
 {{- end }}
 {{- $_ := set $injector "agentNamespaces" $namespaces }}
-{{- $_ := set $injector "hasOwnCA" (not (or (empty $namespaces) (empty $injector.caBundle))) }}
+{{- $_ := set $injector "hasOwnCA" (and (or $byLabel (not (empty $namespaces))) (not (empty $injector.caBundle))) }}
 
 {{- /* Helm cannot take over a caBundle that the servers own, so setting injector.caBundle replaces the object. */}}
 {{- $suffix := ternary "-own-ca" "" $injector.hasOwnCA }}
-{{- $_ := set $injector "name" (printf "%s-injector%s.%s" (include "carrack.name" .) $suffix .Release.Namespace) }}
+
+{{- /* One webhook cannot select namespaces by either their name or a label. Each object has one entry, so that the servers' write of a caBundle can be checked. */}}
+{{- $webhooks := list }}
+{{- if and $injector.webhook $injector.namespaces }}
+{{- $name := printf "%s-injector%s.%s" (include "carrack.name" .) $suffix .Release.Namespace }}
+{{- $listed := dict "key" "kubernetes.io/metadata.name" "operator" "In" "values" $injector.namespaces }}
+{{- $webhooks = append $webhooks (dict "name" $name "flag" "--inject-webhook" "selector" (list $listed)) }}
+{{- end }}
+{{- $labeled := dict "key" "carrack.internal/mesh" "operator" "In" "values" (list "annotated") }}
+{{- $others := dict "key" "kubernetes.io/metadata.name" "operator" "NotIn" "values" (concat (list "kube-system" .Release.Namespace) $injector.namespaces | uniq) }}
+{{- $_ := set $injector "labelSelector" (list $labeled $others) }}
+{{- if and $injector.webhook $byLabel }}
+{{- $name := printf "%s-injector-labeled%s.%s" (include "carrack.name" .) $suffix .Release.Namespace }}
+{{- $webhooks = append $webhooks (dict "name" $name "flag" "--inject-label-webhook" "selector" $injector.labelSelector) }}
+{{- end }}
+{{- $_ := set $injector "webhooks" $webhooks }}
 {{- toJson $injector }}
 {{- end }}
 
@@ -28,6 +44,9 @@
 {{- range $injector.agentNamespaces }}
 - --inject-namespace={{ . }}
 {{- end }}
+{{- if $injector.enrollByLabel }}
+- --inject-enroll-by-label
+{{- end }}
 {{- if ne $injector.tokenAudience "carrack" }}
 - {{ printf "--inject-token-audience=%s" $injector.tokenAudience | quote }}
 {{- end }}
@@ -35,7 +54,9 @@
 - --inject-ca-file=/etc/carrack/injector-ca/server-ca.pem
 {{- end }}
 {{- if $injector.publishesCA }}
-- --inject-webhook={{ $injector.name }}
+{{- range $injector.webhooks }}
+- {{ .flag }}={{ .name }}
+{{- end }}
 {{- end }}
 {{- if $injector.webhook }}
 - {{ printf "--inject-image=%s" (include "carrack.image" .) | quote }}

@@ -12,7 +12,7 @@
 {{- end }}
 
 {{- $hasCertificateFile := list .Values.server.extraArgs .Values.server.extraEnv | toJson | regexMatch "--https-cert-file|CARRACK_HTTPS_CERT_FILE" }}
-{{- if and $injector.agentNamespaces $hasCertificateFile (not $injector.caBundle) }}
+{{- if and (or $injector.agentNamespaces $injector.enrollByLabel) $hasCertificateFile (not $injector.caBundle) }}
 {{- fail "the server CA cannot verify --https-cert-file; set injector.caBundle to that certificate's CA" }}
 {{- end }}
 
@@ -26,24 +26,25 @@ data:
   server-ca.pem: {{ toJson $injector.caBundle }}
 {{- end }}
 
-{{- if $injector.webhook }}
+{{- range $webhook := $injector.webhooks }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
-  name: {{ quote $injector.name }}
+  name: {{ quote $webhook.name }}
   labels:
-    {{- include "carrack.labels" . | nindent 4 }}
+    {{- include "carrack.labels" $ | nindent 4 }}
 webhooks:
 # The leader finds this entry by its name.
 - name: inject.carrack.internal
   admissionReviewVersions: [v1]
   failurePolicy: Fail
   sideEffects: None
+  reinvocationPolicy: {{ ternary "IfNeeded" "Never" (dig "reinvoke" true $injector) }}
   clientConfig:
     service:
-      name: {{ include "carrack.name" . }}
-      namespace: {{ quote .Release.Namespace }}
+      name: {{ include "carrack.name" $ }}
+      namespace: {{ quote $.Release.Namespace }}
       port: 8501
       path: /v1/carrack/inject
     {{- with $injector.caBundle }}
@@ -52,17 +53,19 @@ webhooks:
   rules:
   - {apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods], scope: Namespaced}
   namespaceSelector:
-    matchExpressions:
-    - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson $injector.namespaces }}}
+    matchExpressions: {{ toJson $webhook.selector }}
   # The API server admits other pods without a call, even during an outage. An invalid value matches, and is refused.
+  # An injected pod matches again only if a later webhook has added a container.
   matchConditions:
   - name: requests-injection
     expression: >-
       has(object.metadata.annotations) &&
       'consul.hashicorp.com/connect-inject' in object.metadata.annotations &&
       !(object.metadata.annotations['consul.hashicorp.com/connect-inject'] in ['0', 'f', 'F', 'false', 'False', 'FALSE']) &&
-      object.metadata.annotations[?'consul.hashicorp.com/connect-inject-status'].orValue('').trim() == ''
-{{- end }}
+      (object.metadata.annotations[?'consul.hashicorp.com/connect-inject-status'].orValue('').trim() == '' ||
+      object.metadata.annotations[?'carrack.internal/injected-by'].orValue('') == 'webhook' &&
+      (object.spec.containers + object.spec.?initContainers.orValue([])).exists(container,
+      !container.?volumeMounts.orValue([]).exists(mount, mount.name == 'carrack-socket')))
 
 {{- if $injector.publishesCA }}
 ---
@@ -70,9 +73,9 @@ webhooks:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
-  name: {{ quote $injector.name }}
+  name: {{ quote $webhook.name }}
   labels:
-    {{- include "carrack.labels" . | nindent 4 }}
+    {{- include "carrack.labels" $ | nindent 4 }}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -81,10 +84,10 @@ spec:
       apiVersions: ["*"]
       operations: [UPDATE]
       resources: [mutatingwebhookconfigurations]
-      resourceNames: [{{ quote $injector.name }}]
+      resourceNames: [{{ quote $webhook.name }}]
   matchConditions:
   - name: sent-by-a-server
-    expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:{{ include "carrack.name" . }}-server'
+    expression: request.userInfo.username == 'system:serviceaccount:{{ $.Release.Namespace }}:{{ include "carrack.name" $ }}-server'
   variables:
   # Each part lists only its exempt fields, so the policy also covers fields that Kubernetes adds later.
   - name: parts
@@ -103,11 +106,51 @@ spec:
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
-  name: {{ quote $injector.name }}
+  name: {{ quote $webhook.name }}
+  labels:
+    {{- include "carrack.labels" $ | nindent 4 }}
+spec:
+  policyName: {{ quote $webhook.name }}
+  validationActions: [Deny]
+{{- end }}
+{{- end }}
+
+{{- if and $injector.enrollByLabel (not $injector.hasOwnCA) }}
+{{- $name := printf "%s-server-ca.%s" (include "carrack.name" .) .Release.Namespace }}
+{{- $listed := concat (list .Release.Namespace) .Values.auth.publishServerCATo $injector.namespaces | uniq }}
+---
+# RBAC cannot limit a permission to labeled namespaces. Without this policy, the servers could write to every namespace.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ quote $name }}
   labels:
     {{- include "carrack.labels" . | nindent 4 }}
 spec:
-  policyName: {{ quote $injector.name }}
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+      - {key: kubernetes.io/metadata.name, operator: NotIn, values: {{ toJson $listed }}}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: ["*"], operations: [CREATE, UPDATE], resources: [configmaps]}
+  matchConditions:
+  - name: sent-by-a-server
+    expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:{{ include "carrack.name" . }}-server'
+  validations:
+  - message: carrack's servers may write carrack-server-ca only to enrolled namespaces, and to those in auth.publishServerCATo
+    expression: >-
+      request.namespace != 'kube-system' &&
+      namespaceObject.metadata.?labels[?'carrack.internal/mesh'].orValue('') == 'annotated'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ quote $name }}
+  labels:
+    {{- include "carrack.labels" . | nindent 4 }}
+spec:
+  policyName: {{ quote $name }}
   validationActions: [Deny]
 {{- end }}
 {{- end }}

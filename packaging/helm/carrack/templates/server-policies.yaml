@@ -40,6 +40,12 @@ spec:
         matchExpressions:
         - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
   {{- end }}
+  {{- if $injector.enrollByLabel }}
+  - ports: [{port: 8501}, {port: 8503}]
+    from:
+    - namespaceSelector:
+        matchExpressions: {{ toJson $injector.labelSelector }}
+  {{- end }}
   {{- if and $injector.webhook $injector.apiServerCIDRs }}
   # The API server's calls to the webhook.
   - ports: [{port: 8501}]

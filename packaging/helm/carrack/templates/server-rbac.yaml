@@ -23,7 +23,17 @@ rules:
 - {apiGroups: [""], resources: [pods], verbs: [get, list]}
 {{- end }}
 {{- if $injector.publishesCA }}
-- {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [{{ quote $injector.name }}], verbs: [patch]}
+{{- range $injector.webhooks }}
+- {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [{{ quote .name }}], verbs: [patch]}
+{{- end }}
+{{- end }}
+{{- if $injector.enrollByLabel }}
+# Any namespace can be labeled. An admission policy limits the ConfigMap to those that are.
+- {apiGroups: [""], resources: [namespaces, pods], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [services], verbs: [list, watch]}
+{{- if not $injector.hasOwnCA }}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [carrack-server-ca], verbs: [create, patch]}
+{{- end }}
 {{- end }}
 {{- with .Values.auth.signerName }}
 - {apiGroups: [certificates.k8s.io], resources: [podcertificaterequests], verbs: [get, list, watch]}
@@ -52,8 +62,9 @@ metadata:
 rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [carrack-server-ca], verbs: [create, patch]}
 {{- if has . $injector.agentNamespaces }}
-# The leader removes the agents of pods that no longer run.
-- {apiGroups: [""], resources: [pods], verbs: [get]}
+# The leader removes the agents of pods that no longer run. Each server reports whether a pod is ready and selected.
+- {apiGroups: [""], resources: [pods], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [services], verbs: [list, watch]}
 {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
