@@ -293,6 +293,12 @@ coverage_points! {
     PodAgentRemoved = "the agent of an ended pod was removed",
     /// A rotation finished without waiting for the pods that had ended, or for their certificates.
     RotatedAfterPodsEnded = "a rotation ignored the pods that had ended",
+    /// The API server had discarded changes that a server's watch had not delivered yet.
+    PodWatchGap = "a watch of pods had a gap",
+    /// An agent with the current state of its pod lost its server, while the other servers' watches were stalled.
+    PodAgentMovedToLaggingWatch = "a pod agent lost the only server with a current watch",
+    /// An agent that restarted during an outage of the API server registered its pod again.
+    PodLoginResumed = "a pod agent resumed its login",
     /// Each server, including a new one, refused every insufficient credential and finished another server's sign-in.
     EveryServerFinishedSignIn = "every server finished an OIDC sign-in",
     /// A server that had been down during a promotion or a switchover continued alone.

@@ -1,19 +1,19 @@
-//! The containers of a pod with its own agent: a proxy that registers the pod, and a program that uses the agent's key
+//! The containers of a pod with its own agent: an application, a proxy that registers it, and a program that uses the agent's key
 //! to request other identities.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
 use carrack_agent::server_connection::ServerLink;
 use carrack_authority::spiffe::Name;
-use carrack_base::config::agent::SocketSettings;
+use carrack_base::{config::agent::SocketSettings, network::relay::RelayNetwork};
 use carrack_proto::agent::{Caller, PodCaller, agents_client::AgentsClient};
-use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
+use carrack_proxy::{FollowPod, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
 use carrack_startup::Agent;
 use tokio::time::{sleep, timeout};
 
 use super::{POLL_INTERVAL, RESPONSE_TIMEOUT};
 use crate::{
-    invariants::pod_agents::pod_agent_is_restricted,
+    invariants::pod_agents::{outage_removes_no_pod, pod_agent_is_restricted},
     trace::Kind,
     world::{
         agent::{AgentHost, SOCKET},
@@ -25,8 +25,7 @@ use crate::{
 };
 
 const MESH_PORT: u16 = 20_000;
-/// No application listens here, so the pod's instances are critical.
-const APPLICATION_ADDRESS: &str = "127.0.0.1:8080";
+const APPLICATION_PORT: u16 = 8080;
 const LOGIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the socket settings of `carrack agent --sidecar`.
@@ -49,7 +48,9 @@ pub(crate) async fn run(shared: &RunContext, pod: InjectedPod, agent: &Agent) {
     tokio::select! {
         biased;
         () = sigterm => {}
+        () = run_application() => {}
         () = run_proxy(shared, &host) => {}
+        () = outage_removes_no_pod::monitor(shared, pod, &agent.api_state().registry) => {}
         () = request_other_identities(shared, pod, &agent.api_state().link) => {}
     }
 
@@ -57,17 +58,25 @@ pub(crate) async fn run(shared: &RunContext, pod: InjectedPod, agent: &Agent) {
     agent.leave().await;
 }
 
+/// Accepts each connection, and closes it.
+async fn run_application() {
+    let listener = SimulatedRelayNetwork.listen(([0, 0, 0, 0], APPLICATION_PORT).into()).await;
+    let mut listener = listener.expect("failed to listen on the application's port");
+
+    while listener.accept().await.is_ok() {}
+}
+
 async fn run_proxy(shared: &RunContext, host: &AgentHost) {
+    let address = turmoil::lookup(host.host.as_str());
+    let registration = RegistrationOptions { address: Some(address), check: None, follow_pod: Some(FollowPod::Always) };
+
     loop {
         let options = ProxyOptions {
             service: None,
             namespace: None,
-            inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), APPLICATION_ADDRESS.into())),
-            pod_addresses: Vec::new(),
-            registration: Some(RegistrationOptions {
-                address: Some(turmoil::lookup(host.host.as_str())),
-                ..RegistrationOptions::default()
-            }),
+            inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), format!("127.0.0.1:{APPLICATION_PORT}"))),
+            pod_addresses: vec![address],
+            registration: Some(registration.clone()),
             upstreams: Vec::new(),
             socket: SOCKET.into(),
         };

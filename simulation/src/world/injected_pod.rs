@@ -2,6 +2,8 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use serde_json::{Value, json};
+
 use super::{
     PRIMARY,
     agent::AgentHost,
@@ -44,6 +46,35 @@ impl InjectedPod {
     /// Returns `None` if the run has not scheduled this pod.
     pub(crate) fn state(self, shared: &RunContext) -> Option<PodState> {
         shared.kubernetes.pod_state(PRIMARY, &self.name())
+    }
+
+    /// Publishes the pod's readiness. Another pod reports the same address, and the opposite readiness.
+    pub(crate) fn set_ready(self, shared: &RunContext, is_ready: bool) {
+        let kubernetes = &shared.kubernetes;
+        let predecessor = self.to_object(&format!("predecessor-of-{}", self.name()), !is_ready);
+
+        kubernetes.delete_object(PRIMARY, "pods", predecessor.clone());
+        kubernetes.apply_object(PRIMARY, "pods", self.to_object(&pod_uid(self.0), is_ready));
+        kubernetes.apply_object(PRIMARY, "pods", predecessor);
+    }
+
+    /// Publishes the Service with the name of the pod's account.
+    pub(crate) fn set_selected(self, shared: &RunContext, is_selected: bool) {
+        let name = self.name();
+        let selector = json!({ "app": if is_selected { name.as_str() } else { "other" } });
+
+        let service = json!({ "metadata": { "name": name, "uid": name }, "spec": { "selector": selector } });
+        shared.kubernetes.apply_object(PRIMARY, "services", service);
+    }
+
+    fn to_object(self, uid: &str, is_ready: bool) -> Value {
+        let condition = json!({ "type": "Ready", "status": if is_ready { "True" } else { "False" } });
+
+        json!({
+            "metadata": { "name": uid, "uid": uid, "labels": { "app": self.name() } },
+            "spec": { "serviceAccountName": self.name() },
+            "status": { "podIP": format!("10.244.0.{}", self.0), "conditions": [condition] },
+        })
     }
 
     /// The agent reads its bearer token from a real file. The token is a JWT with a placeholder as its signature.

@@ -2,6 +2,8 @@
 //! older version that does not confirm audiences, or return the wrong identity. Like the real API server, which caches
 //! token reviews for ten seconds, it also briefly accepts the tokens of deleted accounts.
 
+mod watches;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -11,13 +13,18 @@ use std::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_integrations::auth::{
     endpoint::{EndpointError, RequestError},
-    http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
+    http_client::{ApiClient, ApiClientFactory, BodyChunks, KubeApiRequest, KubeApiResponse},
 };
-use futures::future::{BoxFuture, FutureExt};
+use futures::{
+    StreamExt,
+    future::{BoxFuture, FutureExt},
+    stream,
+};
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use self::watches::History;
 use super::{
     clock::BEGIN,
     shared::{RunContext, Stage},
@@ -56,6 +63,7 @@ struct Cluster {
     pods: BTreeMap<String, ScheduledPod>,
     /// The behavior for every request, instead of a random one.
     forced_behavior: Option<ApiServerBehavior>,
+    history: History,
 }
 
 /// A pod that is bound to a node.
@@ -65,6 +73,10 @@ pub struct ScheduledPod {
     pub account: String,
     pub node: String,
     pub state: PodState,
+    /// How often the pod has become unready, or has left its Service.
+    pub withdrawals: usize,
+    /// Whether the API server has ever stopped accepting the pod's token.
+    pub was_token_revoked: bool,
 }
 
 /// Whether a pod runs, or how it has ended.
@@ -179,12 +191,34 @@ impl Kubernetes {
                 account: account.into(),
                 node: node.into(),
                 state: PodState::Running,
+                withdrawals: 0,
+                was_token_revoked: false,
             })
             .clone()
     }
 
+    pub fn pod(&self, datacenter: usize, name: &str) -> Option<ScheduledPod> {
+        self.lock().0.get(&datacenter)?.pods.get(name).cloned()
+    }
+
     pub fn pod_state(&self, datacenter: usize, name: &str) -> Option<PodState> {
-        Some(self.lock().0.get(&datacenter)?.pods.get(name)?.state)
+        Some(self.pod(datacenter, name)?.state)
+    }
+
+    /// Records that a scheduled pod should no longer receive connections.
+    pub fn count_withdrawal(&self, datacenter: usize, name: &str) {
+        let mut clusters = self.lock();
+        let pods = &mut clusters.0.entry(datacenter).or_default().pods;
+        pods.get_mut(name).expect("the pod was never scheduled").withdrawals += 1;
+    }
+
+    /// Rejects a scheduled pod's token, although the pod and its account remain.
+    pub fn revoke_token(&self, datacenter: usize, pod: &str, token: &str) {
+        let mut clusters = self.lock();
+        let cluster = clusters.0.entry(datacenter).or_default();
+
+        cluster.signed.remove(token);
+        cluster.pods.get_mut(pod).expect("the pod was never scheduled").was_token_revoked = true;
     }
 
     /// Changes a scheduled pod. Its tokens stay valid, as they briefly do in Kubernetes.
@@ -348,22 +382,45 @@ fn user(account: &str) -> String {
 }
 
 /// One carrack server's access to the simulated Kubernetes API servers.
-pub(super) struct SimulatedApiServers(pub(super) Arc<RunContext>);
+pub(super) struct SimulatedApiServers {
+    pub(super) shared: Arc<RunContext>,
+    pub(super) host: String,
+}
 
 impl ApiClientFactory for SimulatedApiServers {
     fn client(&self, url: &str, _ca: Option<&str>, _within: Duration) -> Result<Box<dyn ApiClient>, EndpointError> {
         let datacenter = url.strip_prefix(ADDRESS).and_then(|number| number.parse().ok());
         let datacenter = datacenter.unwrap_or_else(|| panic!("there is no API server at {url}"));
-        Ok(Box::new(SimulatedApi { shared: self.0.clone(), datacenter }))
+        Ok(Box::new(SimulatedApi { shared: self.shared.clone(), datacenter, host: self.host.clone() }))
     }
 }
 
 struct SimulatedApi {
     shared: Arc<RunContext>,
     datacenter: usize,
+    /// The host of the carrack server that sends the requests.
+    host: String,
+}
+
+impl SimulatedApi {
+    fn draw_behavior(&self) -> (ApiServerBehavior, Duration) {
+        self.shared.kubernetes.behavior(self.datacenter, self.shared.stage() >= Stage::Proving)
+    }
 }
 
 impl ApiClient for SimulatedApi {
+    fn stream<'a>(&'a self, path: &'a str, token: &'a str) -> BoxFuture<'a, Result<(u16, BodyChunks), RequestError>> {
+        async move {
+            if let Some(response) = self.respond_to_watch(path).await {
+                return Ok(response);
+            }
+
+            let KubeApiResponse { status, body } = self.send(path, KubeApiRequest::Read, token).await?;
+            Ok((status, stream::iter([Ok(body)]).boxed()))
+        }
+        .boxed()
+    }
+
     fn send<'a>(
         &'a self,
         path: &'a str,
@@ -379,7 +436,7 @@ impl ApiClient for SimulatedApi {
             };
 
             let clusters = &self.shared.kubernetes;
-            let (behavior, latency) = clusters.behavior(self.datacenter, self.shared.stage() >= Stage::Proving);
+            let (behavior, latency) = self.draw_behavior();
             if behavior == ApiServerBehavior::Unresponsive {
                 return std::future::pending().await;
             }

@@ -508,7 +508,7 @@ impl Server {
             executor: Arc::new(InlineExecutor),
             providers: vec![external_provider],
             network: Arc::new(SimulatedNetwork),
-            api_servers: Arc::new(SimulatedApiServers(shared.clone())),
+            api_servers: Arc::new(SimulatedApiServers { shared: shared.clone(), host: self.host.clone() }),
             identity_providers: Arc::new(shared.openid.clone()),
             open_files: OpenFileLimit::UNLIMITED,
             open_storage: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),

@@ -202,3 +202,30 @@ fn a_huge_list_is_refused_without_parsing_it() {
 
     assert!(screening::refuse_huge_lists(&format!("list: [1]\ncsv: {items}")).is_ok());
 }
+
+#[test]
+fn workloads_that_share_an_account_but_no_service_get_a_warning() {
+    let warnings = |account: &str| {
+        let documents = ["db", "db-read"].map(|name| {
+            let mut pod = template();
+            pod["metadata"]["labels"] = json!({ "app": name });
+            pod["spec"]["serviceAccountName"] = json!(account);
+
+            let metadata = json!({ "name": name });
+            let workload =
+                json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": { "template": pod } });
+            let service =
+                json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": { "selector": { "app": name } } });
+            format!("{workload}\n{service}\n")
+        });
+        injected(&documents.concat()).warnings.join("\n")
+    };
+
+    assert!(
+        warnings("")
+            .starts_with("the service account `default` is shared by the pods of different Services (db, db-read)")
+    );
+    assert!(
+        warnings("db").starts_with("Deployment db-read gets no connections from the mesh: the Service `db` decides")
+    );
+}

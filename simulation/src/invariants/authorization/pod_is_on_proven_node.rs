@@ -38,6 +38,8 @@ mod tests {
             account: "web".into(),
             node: node.into(),
             state: PodState::Running,
+            withdrawals: 0,
+            was_token_revoked: false,
         });
         let fixture = InvariantFixture::new();
         let identities = identities.iter().map(ToString::to_string).collect();

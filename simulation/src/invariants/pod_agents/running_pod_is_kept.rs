@@ -1,11 +1,11 @@
 //! Invariant: a running pod never loses its agent or a token, even if that agent is disconnected and the Kubernetes API
-//! server fails.
+//! server fails. Only an agent whose pod's token was refused may delete its own login.
 
 use super::pod_model::PodRecords;
 use crate::{
     coverage::CoveragePoint,
     invariants::{Invariant, InvariantContext, observations::AppliedEntry},
-    world::{injected_pod::InjectedPod, kubernetes::PodState, shared::RunContext},
+    world::{PRIMARY, injected_pod::InjectedPod, kubernetes::PodState, shared::RunContext},
 };
 
 const NAME: &str = "running_pod_is_kept";
@@ -24,9 +24,10 @@ impl Invariant for RunningPodIsKept {
 
 fn check_change(shared: &RunContext, pod: InjectedPod, before: PodRecords, after: PodRecords) {
     let is_removed = after.agents < before.agents;
+    let may_log_out = shared.kubernetes.pod(PRIMARY, &pod.name()).is_some_and(|scheduled| scheduled.was_token_revoked);
 
     match pod.state(shared) {
-        Some(PodState::Running) if is_removed || after.tokens < before.tokens => {
+        Some(PodState::Running) if is_removed || (after.tokens < before.tokens && !may_log_out) => {
             shared.violate(NAME, format!("the running pod {} had {before:?}, and now has {after:?}", pod.name()));
         }
         Some(PodState::Stopping) if is_removed => shared.mark(CoveragePoint::PodAgentLeft),
@@ -38,7 +39,7 @@ fn check_change(shared: &RunContext, pod: InjectedPod, before: PodRecords, after
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{invariants::testing::InvariantFixture, world::PRIMARY};
+    use crate::invariants::testing::InvariantFixture;
 
     fn remove_agent(state: PodState) -> InvariantFixture {
         let fixture = InvariantFixture::new();

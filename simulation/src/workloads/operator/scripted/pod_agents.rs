@@ -1,5 +1,7 @@
 //! The script of a run with pod agents. The operator also acts as the kubelet: it starts, restarts and ends the pods.
 
+mod health;
+
 use std::time::Duration;
 
 use rand::seq::IndexedRandom;
@@ -46,6 +48,13 @@ impl ScriptedOperator {
         }
         self.wait("liveness", check_running_pods).await?;
 
+        if self.shared.scenario.seed.is_multiple_of(2) {
+            return self.change_pod_health().await;
+        }
+        self.end_pods().await
+    }
+
+    async fn end_pods(&mut self) -> Outcome {
         // The first pod never restarts or ends, so it abandons no certificate.
         let short_lived = Vec::from_iter(InjectedPod::all().skip(1));
         for pod in &short_lived {
@@ -96,6 +105,9 @@ impl ScriptedOperator {
         kubernetes.create_account(PRIMARY, &name, self.shared.clock.micros());
         kubernetes.schedule_pod(PRIMARY, &name, &name, "node");
         kubernetes.project_token(PRIMARY, &name, pod.token());
+
+        pod.set_selected(&self.shared, true);
+        pod.set_ready(&self.shared, false);
     }
 
     /// Logs the pod in and starts its agent with a new key, until that agent has joined.
