@@ -33,12 +33,13 @@ impl LoginFile {
         Ok(self.0.read(FILE)?.is_some())
     }
 
-    /// Returns the login's secret. Returns `None` if there is none, or if it was saved with another token.
-    pub fn read(&self, pod_token: &str) -> io::Result<Option<Uuid>> {
-        let Some(bytes) = self.0.read(FILE)? else { return Ok(None) };
+    /// Returns the login's secret.
+    pub fn read(&self, pod_token: &str) -> io::Result<Uuid> {
+        let bytes = self.0.read(FILE)?.ok_or(io::ErrorKind::NotFound)?;
         let login: StoredLogin = stored::decode(Kind::PodLogin, &bytes).map_err(io::Error::other)?;
 
-        Ok(cipher(pod_token).decrypt(AccessorId::ANONYMOUS, &login.secret).ok())
+        let secret = cipher(pod_token).decrypt(AccessorId::ANONYMOUS, &login.secret);
+        secret.map_err(|_| io::Error::other("it was stored with another token of the pod"))
     }
 
     pub fn save(&self, secret: &Uuid, pod_token: &str, entropy: &dyn Entropy) -> io::Result<()> {

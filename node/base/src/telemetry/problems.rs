@@ -370,7 +370,7 @@ problems! {
         "`carrack status` names the namespace and the cause. The servers need `list` and `watch` on both, and on \
          Namespaces for `inject.enroll_by_label`. See [health](../reference/injection.md#health).";
     PodLoginRefused = "pod_login_refused", Warning, Datacenter, "5m":
-        "The servers refuse the login of a running pod, so it can neither accept nor open connections.",
+        "The servers refuse the login of a running pod, so it rejects its clients, and cannot renew its certificate.",
         "Restart the pod that `carrack status` names. Its agent's log has the cause, which is usually a deleted or \
          recreated service account. See [deleted accounts](../reference/pod-agents.md#deleted-accounts).";
     ServiceAccountShared = "service_account_shared", Warning, Datacenter, "5m":

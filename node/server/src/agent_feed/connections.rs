@@ -248,7 +248,7 @@ impl ConnectedAgents {
 
         let others = if others > 0 { format!(" (and {others} more)") } else { String::new() };
         Some(format!(
-            "the login of the pod {first}{others} is refused, so its connections fail; restart the pod. If its service \
+            "the login of the pod {first}{others} is refused, so it rejects its clients; restart the pod. If its service \
              account was recreated, it also recovers when Kubernetes renews its token. Its agent's log has the cause"
         ))
     }

@@ -546,6 +546,30 @@ groups:
         annotations:
           summary: "A proxy cannot fail over to another datacenter, because its own datacenter has no usable gateway."
           runbook_url: docs/operations/troubleshooting.md#gateway_missing
+      - alert: CarrackPodWatchFailing
+        expr: max without (instance, pod) (carrack_problems{code="pod_watch_failing"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server cannot watch the Pods and Services of a namespace, so its injected pods keep their last known readiness."
+          runbook_url: docs/operations/troubleshooting.md#pod_watch_failing
+      - alert: CarrackPodLoginRefused
+        expr: max without (instance, pod) (carrack_problems{code="pod_login_refused"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The servers refuse the login of a running pod, so it rejects its clients, and cannot renew its certificate."
+          runbook_url: docs/operations/troubleshooting.md#pod_login_refused
+      - alert: CarrackServiceAccountShared
+        expr: max without (instance, pod) (carrack_problems{code="service_account_shared"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The pods of different Kubernetes Services share a service account, so its clients reach all of them."
+          runbook_url: docs/operations/troubleshooting.md#service_account_shared
       - alert: CarrackTableNearlyFull
         expr: max without (instance, pod) (carrack_problems{code="table_nearly_full"}) > 0
         for: 5m

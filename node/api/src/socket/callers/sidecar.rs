@@ -77,10 +77,10 @@ impl SidecarLogin {
             return None;
         }
 
-        state.unreviewed = self.file.read(token).unwrap_or_else(|error| {
-            log::warn!(%error, "cannot read the stored login");
-            None
-        });
+        match self.file.read(token) {
+            Ok(secret) => state.unreviewed = Some(secret),
+            Err(error) => log::warn!(%error, "cannot resume the pod's earlier login"),
+        }
         state.unreviewed
     }
 
