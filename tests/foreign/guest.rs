@@ -1,8 +1,10 @@
 //! Follows the guides for the package and the Helm chart in a QEMU virtual machine. The scripts are in `packaging/`.
 
-use carrack_tests::apiserver;
+use std::path::PathBuf;
 
-use crate::packaging::{HELM, run};
+use carrack_tests::{apiserver, released::LEVEL_5};
+
+use crate::packaging::{HELM, run, run_with_paths};
 
 #[test]
 #[ignore = "run by .ci/full guest"]
@@ -13,23 +15,30 @@ fn the_package_serves_nginx_and_postgresql_under_systemd() {
 #[test]
 #[ignore = "run by .ci/full guest"]
 fn the_chart_issues_halts_updates_and_restores_under_a_kubelet() {
-    run_with_kubernetes("test_guest_chart.py");
+    run_with_kubernetes("test_guest_chart.py", &[]);
 }
 
 #[test]
 #[ignore = "run by .ci/full guest"]
 fn pods_with_one_user_id_get_their_own_identities_from_the_charts_agent() {
-    run_with_kubernetes("test_guest_pods.py");
+    run_with_kubernetes("test_guest_pods.py", &[]);
 }
 
 #[test]
 #[ignore = "run by .ci/full guest"]
 fn annotated_pods_join_the_mesh_and_leave_no_records() {
-    run_with_kubernetes("test_guest_injection.py");
+    run_with_kubernetes("test_guest_injection.py", &[]);
 }
 
-fn run_with_kubernetes(script: &str) {
+#[test]
+#[ignore = "run by .ci/full guest"]
+fn injected_pods_lose_no_request_while_the_released_chart_is_upgraded() {
+    let paths = [("RELEASED_CARRACK", LEVEL_5.carrack()), ("RELEASED_SOURCES", LEVEL_5.sources())];
+    run_with_kubernetes("test_guest_injection_upgrade.py", &paths);
+}
+
+fn run_with_kubernetes(script: &str, paths: &[(&str, PathBuf)]) {
     let server = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
     let others = [("helm", HELM), ("kubectl", apiserver::CLIENT), ("etcd", apiserver::ETCD)];
-    run(script, &[], &[&server.map(|name| (name, apiserver::SERVER))[..], &others].concat());
+    run_with_paths(script, &[], &[&server.map(|name| (name, apiserver::SERVER))[..], &others].concat(), paths);
 }

@@ -1,15 +1,23 @@
 //! Runs the scripts in `packaging/`, which test the packages, the Helm chart and the Compose file. Each runs in its own
 //! PID and mount namespaces, so no process or mount outlives it. They need root.
 
-use std::{path::Path, process::Command};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use carrack_tests::{apiserver, binary, program};
 
 pub(crate) const HELM: &str = "kubernetes-helm=4.2.0";
 
 /// Runs a script. Each of `programs` is a name and its conda-forge package, and is passed in an environment variable.
-#[expect(clippy::print_stdout, reason = "some scripts print measurements, which `--nocapture` shows")]
 pub(crate) fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) {
+    run_with_paths(script, namespaces, programs, &[]);
+}
+
+/// Like [`run`], and passes each of `paths` in the named environment variable.
+#[expect(clippy::print_stdout, reason = "some scripts print measurements, which `--nocapture` shows")]
+pub(crate) fn run_with_paths(script: &str, namespaces: &[&str], programs: &[(&str, &str)], paths: &[(&str, PathBuf)]) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("foreign/packaging").join(script);
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
 
@@ -17,6 +25,7 @@ pub(crate) fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) 
     command.args(["--pid", "--fork", "--kill-child", "--mount-proc"]).args(namespaces);
     command.args(["python3", "-B"]).arg(&script).current_dir(directory.path());
     command.env("CARRACK", binary::carrack()).env("CACHE", binary::target_directory().join("foreign"));
+    command.envs(paths.iter().cloned());
     for (name, package) in programs {
         command.env(
             name.to_uppercase().replace('-', "_"),

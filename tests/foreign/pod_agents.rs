@@ -1,5 +1,7 @@
 //! Real sidecar agents and proxies for the pods of a real API server. The tests take the place of the kubelet.
 
+mod logins;
+
 use std::{fs, time::Duration};
 
 use carrack_tests::{
@@ -59,6 +61,7 @@ impl Setup {
         ] {
             kubernetes.kubectl(command).expect("failed to prepare the namespace");
         }
+        kubernetes.allow_watch().expect("failed to permit the watch");
 
         let setup = Self { operator: cluster.client(), cluster, kubernetes };
         setup.delete_binding_rule("node");
@@ -80,10 +83,15 @@ impl Setup {
     /// Creates a pod, and returns a token that is bound to it.
     fn create_pod(&self, name: &str) -> String {
         self.kubernetes.create_pod(name, "web", "n1").expect("failed to create the pod");
+        self.request_token(name, "web")
+    }
 
-        let request = json!({ "spec": { "boundObjectRef": { "apiVersion": "v1", "kind": "Pod", "name": name } } });
-        let path = "/api/v1/namespaces/shop/serviceaccounts/web/token";
-        let response = send(&self.kubernetes.administrator, "POST", path, Some(&request));
+    fn request_token(&self, pod: &str, account: &str) -> String {
+        let bound_object = json!({ "apiVersion": "v1", "kind": "Pod", "name": pod });
+        let request = json!({ "spec": { "audiences": ["carrack"], "boundObjectRef": bound_object } });
+
+        let path = format!("/api/v1/namespaces/shop/serviceaccounts/{account}/token");
+        let response = send(&self.kubernetes.administrator, "POST", &path, Some(&request));
         response["status"]["token"].as_str().expect("the response has no token").into()
     }
 
@@ -187,8 +195,10 @@ fn a_sidecar_needs_an_existing_pod_in_a_listed_namespace_and_a_service_identity(
     let deleted = setup.create_pod("deleted");
     setup.delete_pod("deleted");
     wait::until("Kubernetes to reject the deleted pod's token", || {
-        let response = setup.kubernetes.server.client(&deleted).unwrap().send("GET", "/api", None)?;
-        wait::holds(response.status == 401, || response.body)
+        let body = json!({ "spec": { "token": deleted, "audiences": ["carrack"] } });
+        let path = "/apis/authentication.k8s.io/v1/tokenreviews";
+        let review = send(&setup.kubernetes.administrator, "POST", path, Some(&body));
+        wait::holds(review["status"]["authenticated"] != true, || review["status"].to_string())
     });
     setup.expect_refusal(&deleted, "refuses this token");
 

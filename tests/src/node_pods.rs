@@ -62,6 +62,12 @@ impl PodCluster {
         Ok(self.server.kubectl(&arguments).map_err(|error| anyhow!(error))?.trim().into())
     }
 
+    /// Lets the servers watch the Pods and Services of the namespace `shop`.
+    pub fn allow_watch(&self) -> anyhow::Result<()> {
+        self.kubectl("create role watch --verb=list,watch --resource=pods,services")?;
+        self.kubectl("create rolebinding watch --role=watch --serviceaccount=shop:reviewer").map(drop)
+    }
+
     /// Creates a pod on a node, and returns its UID.
     pub fn create_pod(&self, name: &str, account: &str, node: &str) -> anyhow::Result<String> {
         let containers = json!([{ "name": "main", "image": "none" }]);

@@ -20,6 +20,8 @@ pub const LEVEL_4: Release = Release { level: 4, commit: "65ee528aa25a6175c23346
 /// The newest release, 0.5.0.
 pub const LEVEL_5: Release = Release { level: 5, commit: "7436bc23412f3d8ef561676a52c77a4e852f9d35" };
 
+const SOURCES: &str = "sources";
+
 /// A released commit.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
@@ -37,15 +39,24 @@ impl Release {
         build(self.commit)
             .unwrap_or_else(|error| panic!("failed to build carrack at commit {}: {error:#}", self.commit))
     }
+
+    /// Returns the directory of the release's sources. It exists once [`Self::carrack`] has returned.
+    pub fn sources(self) -> PathBuf {
+        directory_of(self.commit).join(SOURCES)
+    }
+}
+
+fn directory_of(commit: &str) -> PathBuf {
+    binary::target_directory().join("foreign").join(commit)
 }
 
 fn build(commit: &str) -> anyhow::Result<PathBuf> {
-    let directory = binary::target_directory().join("foreign").join(commit);
+    let directory = directory_of(commit);
     fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
     let lock = File::create(directory.join("lock"))?;
     lock.lock().context("failed to wait for another run that builds the release")?;
 
-    let sources = directory.join("sources");
+    let sources = directory.join(SOURCES);
     let target = directory.join("target");
     let built = target.join("debug/carrack");
     if !sources.exists() {

@@ -13,7 +13,7 @@ import urllib.request
 from pathlib import Path
 
 from guest import GUEST, HOST, PATIENCE, Guest, start
-from sandbox import Image, run, wait_for
+from sandbox import CARRACK, Image, run, wait_for
 
 API = f"https://{HOST}:6443"
 PODS, SERVICES = "10.244.0.0/24", "10.96.0.0/16"
@@ -75,10 +75,11 @@ def write_image(archive, name, root, user, entrypoint):
 
 
 class Cluster:
-    def __init__(self, image_name):
+    def __init__(self, image_name, other_images=None):
+        """`other_images` has the binary of each further image of carrack, by the image's name."""
         self.guest = Guest()
         self.write_credentials()
-        self.prepare_node(image_name)
+        self.prepare_node({image_name: CARRACK, **(other_images or {})})
         # The guides' commands run in a checkout, with a home directory of their own.
         Path("bin").mkdir()
         for program in ["kubectl", "helm"]:
@@ -110,10 +111,13 @@ class Cluster:
             }
             Path(f"{token}.conf").write_text(json.dumps({"apiVersion": "v1", "kind": "Config", "current-context": "test", **config}))
 
-    def prepare_node(self, image_name):
-        guest, image = self.guest, Image()
-        run("strip", image.path(image.entrypoint[0]))
-        write_image(guest.path("/srv/carrack.oci"), image_name, image.root, image.user, image.entrypoint)
+    def prepare_node(self, images):
+        guest = self.guest
+        for number, (name, binary) in enumerate(images.items()):
+            image = Image(binary=binary, directory=f"image-{number}")
+            run("strip", image.path(image.entrypoint[0]))
+            write_image(guest.path(f"/srv/carrack-{number}.oci"), name, image.root, image.user, image.entrypoint)
+
         Path("busybox/bin").mkdir(parents=True)
         shutil.copy(guest.path("/bin/busybox"), "busybox/bin")
         for name in ["cat", "httpd", "sh", "sleep", "wget"]:

@@ -80,13 +80,13 @@ class Network:
 class Image:
     """The binary with its shared libraries, and the user, directories and entry point from the Containerfile."""
 
-    def __init__(self, network=None):
-        self.network, self.root = network, Path("image").resolve()
+    def __init__(self, network=None, binary=CARRACK, directory="image"):
+        self.network, self.root = network, Path(directory).resolve()
         containerfile = (PACKAGING / "Containerfile").read_text()
         self.entrypoint = json.loads(re.search(r"^ENTRYPOINT (.*)", containerfile, re.MULTILINE)[1])
         self.user = re.search(r"^USER (.*)", containerfile, re.MULTILINE)[1]
-        libraries = re.findall(r"(/\S+) \(0x", run("ldd", CARRACK).stdout)
-        for source, path in [(CARRACK, self.entrypoint[0]), *zip(libraries, libraries)]:
+        libraries = re.findall(r"(/\S+) \(0x", run("ldd", binary).stdout)
+        for source, path in [(binary, self.entrypoint[0]), *zip(libraries, libraries)]:
             self.path(path).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, self.path(path))
         for directory in ["/etc", "/dev", "/proc"]:

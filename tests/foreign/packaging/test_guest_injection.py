@@ -12,6 +12,7 @@ from guest_cluster import EMULATED_RAFT_FLAGS, Cluster
 from sandbox import CARRACK, PACKAGING, run, wait_for
 
 GUIDE = "guides/injection.md"
+IMAGE = re.search(r"--tag (\S+)", code_blocks("guides/kubernetes.md", "Install")[0])[1]
 # The guide's YAML blocks, in order.
 MANIFESTS = ["web.yaml", "api.yaml", "policy.yaml", "job.yaml"]
 # Each further server would add three slow pod starts.
@@ -87,11 +88,12 @@ def no_lost_requests():
     print(f"  {len(lines)} requests, none lost")
 
 
-def create_pod(name, annotations, flags="", check=True):
-    """Creates a pod like web's, outside of its Deployment."""
+def create_pod(name, annotations, flags="", check=True, container=None):
+    """Creates a pod like web's, outside of its Deployment. `container` overrides fields of its container."""
     (deployment,) = cluster.list("/apis/apps/v1/namespaces/shop/deployments?fieldSelector=metadata.name=web")
     metadata = {"name": name, "namespace": "shop", "annotations": annotations}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": deployment["spec"]["template"]["spec"]}
+    pod["spec"]["containers"][0] |= container or {}
     return cluster.run(f"kubectl create --filename - {flags}", input=json.dumps(pod), check=check)
 
 
@@ -118,8 +120,8 @@ def sidecar_cgroups(pod):
     return cgroups
 
 
-def install_the_chart():
-    Path("packaging").symlink_to(PACKAGING)
+def install_the_chart(packaging=PACKAGING):
+    Path("packaging").symlink_to(packaging)
     Path("bin/carrack").symlink_to(CARRACK)
     Path("values.json").write_text(json.dumps(VALUES))
 
@@ -176,6 +178,28 @@ def update_the_deployment():
         cluster.shell(f"kubectl wait pod/{old['metadata']['name']} --namespace shop --for delete --timeout {PATIENCE}s")
 
     wait("the old pod's records to be removed", lambda: len(records()) == record_count)
+
+
+def follow_an_exec_probe():
+    """The pod listens only on its own address, and only the kubelet can run its probe."""
+    container = {
+        "command": ["sh", "-c", "trap exit TERM; httpd -f -p $ADDRESS:8080 -h /etc & wait"],
+        "env": [{"name": "ADDRESS", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}],
+        "readinessProbe": {"exec": {"command": ["sh", "-c", "[ ! -e /dev/shm/unready ]"]}, "timeoutSeconds": 30},
+    }
+    (web,) = pods("app=web")
+    before = records()
+
+    with no_lost_requests():
+        create_pod("web-probed", INJECT, container=container)
+        wait("a response from the new pod", lambda: "web-probed" in responses())
+
+        cluster.shell("kubectl exec web-probed --namespace shop --container web -- sh -c ': > /dev/shm/unready'")
+        wait("a critical instance", lambda: "not ready in Kubernetes" in json.dumps(carrack("service list web.shop")))
+        wait_for_responses(web["metadata"]["name"])
+
+    cluster.shell("kubectl delete pod web-probed --namespace shop")
+    wait("the pod's records to be removed", lambda: records() == before)
 
 
 def force_delete_a_pod():
@@ -278,6 +302,7 @@ STEPS = [
     deny_and_allow_the_connection,
     refuse_an_invalid_annotation,
     update_the_deployment,
+    follow_an_exec_probe,
     force_delete_a_pod,
     rotate_the_root,
     rotate_the_server_ca,
@@ -287,8 +312,15 @@ STEPS = [
     measure_the_memory,
 ]
 
-if __name__ == "__main__":
-    cluster = Cluster(re.search(r"--tag (\S+)", code_blocks("guides/kubernetes.md", "Install")[0])[1])
-    for step in STEPS:
+
+def run_steps(steps, other_images=None):
+    global cluster
+    cluster = Cluster(IMAGE, other_images)
+
+    for step in steps:
         print(step.__name__.replace("_", " "), flush=True)
         step()
+
+
+if __name__ == "__main__":
+    run_steps(STEPS)

@@ -9,7 +9,7 @@ import uuid
 from pathlib import Path
 
 from kubelet import Kubernetes, Pod
-from sandbox import CARRACK, PACKAGING, run, wait_for
+from sandbox import CARRACK, GATEWAY, PACKAGING, run, wait_for
 
 CHART = PACKAGING / "helm/carrack"
 WEBHOOK = "mutatingwebhookconfiguration/carrack-injector.carrack"
@@ -84,6 +84,16 @@ def patch_as_server(operation, path, value=None):
     return try_kubectl("patch", WEBHOOK, SERVER_ACCOUNT, "--dry-run=server", "--type=json", "--patch", patch)
 
 
+def write_server_ca(namespace):
+    config_map = json.dumps({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "carrack-server-ca"}})
+    path = f"/api/v1/namespaces/{namespace}/configmaps/carrack-server-ca?fieldManager=test&dryRun=All"
+    token = kubectl("create", "token", "carrack-server", "-n", "carrack").strip()
+
+    headers = ["--header", f"Authorization: Bearer {token}", "--header", "Content-Type: application/apply-patch+yaml"]
+    request = ["--request", "PATCH", "--data", config_map, "--cacert", cluster.ca, f"https://{GATEWAY}{path}"]
+    return run("curl", "--silent", "--noproxy", "*", "--fail-with-body", "--output", "/dev/stderr", *headers, *request, check=False)
+
+
 print("refuse invalid values and settings")
 template = ["template", "carrack", CHART, "-n", "carrack", "--set=recovery.disabled=true"]
 assert "inject" not in helm(*template, "--show-only=templates/server-statefulset.yaml").stdout
@@ -144,6 +154,15 @@ for name, value in {"connect-inject": "yes", "connect-service-upstreams": "db", 
 
 assert "envoy-extra-args" in create_pod("shop", INJECT | {"envoy-extra-args": "-l debug"}).stderr
 
+print("connect a container that a later webhook has added")
+pod = json.loads(create_pod("shop", INJECT).stdout)
+(web,) = pod["spec"]["containers"]
+pod["spec"]["containers"].append({"name": "late", "image": "late", "securityContext": web["securityContext"]})
+
+readmitted = json.loads(kubectl("create", "--dry-run=server", "-o", "json", "--filename", "-", input=json.dumps(pod)))
+assert "carrack-socket" in [mount["name"] for mount in readmitted["spec"]["containers"][1]["volumeMounts"]]
+assert cluster.read("carrack", WEBHOOK)["webhooks"][0]["reinvocationPolicy"] == "IfNeeded"
+
 print("serve the route only over HTTPS")
 post = ["ip", "netns", "exec", servers[0].host, "curl", "--noproxy", "*", "-ks", "-d", "{}", "-o", "/dev/null", "-w", "%{http_code}"]
 for origin, status in {"https://127.0.0.1:8501": "400", "http://127.0.0.1:8500": "404", "http://127.0.0.1:9102": "404"}.items():
@@ -188,6 +207,25 @@ assert "mesh-gateway" in json.dumps(servers[0].execute("service", "list"))
 
 for container in [gateway.container, *gateway.sidecars]:
     assert container.stop() == 0
+
+print("enroll a namespace with a label")
+upgrade("--set=injector.enrollByLabel=true")
+servers = replace_servers(servers)
+cluster.create_namespace("team")
+assert not sidecars("team", INJECT)
+
+for namespace in ["team", "shop", "carrack", "kube-system"]:
+    kubectl("label", "namespace", namespace, "carrack.internal/mesh=annotated")
+wait_for("the labeled namespace's ConfigMap", lambda: cluster.read("team", "configmap", "carrack-server-ca"))
+assert list(wait_for("injection in the labeled namespace", lambda: sidecars("team", INJECT))) == SIDECARS
+assert list(sidecars("shop", INJECT)) == SIDECARS
+assert not sidecars("carrack", INJECT) and not cluster.read("kube-system", "configmap", "carrack-server-ca")
+
+print("keep the servers out of Secrets and of other namespaces")
+assert try_kubectl("auth", "can-i", "list", "secrets", "-n", "team", SERVER_ACCOUNT).stdout.strip() == "no"
+assert write_server_ca("team").returncode == 0
+for namespace in ["default", "kube-system"]:
+    assert "only to enrolled namespaces" in refusal(write_server_ca(namespace)), namespace
 
 print("rotate the server CA while the leader cannot publish it")
 kubectl("delete", "clusterrolebinding", "carrack:carrack-server")
