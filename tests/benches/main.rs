@@ -23,6 +23,7 @@ mod logins;
 mod memory;
 mod namespaces;
 mod peers;
+mod pod_watch;
 mod pods;
 mod post_quantum;
 mod process;
@@ -67,6 +68,8 @@ enum Benchmark {
     Acme(acme::AcmeArguments),
     /// Logins of many pods through their nodes' agents, and the requests that they cause at a real API server
     Pods(pods::PodsArguments),
+    /// A server's memory and CPU time while it watches many pods of a real API server
+    PodWatch(pod_watch::PodWatchArguments),
     /// Intention writes on three servers, and the blocking queries that they wake
     Intentions(intentions::IntentionsArguments),
     /// Cost of many agent streams on one server, and the time for a change to reach all of them
@@ -103,6 +106,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Logins(arguments) => logins::run(&arguments),
         Benchmark::Acme(arguments) => acme::run(&arguments),
         Benchmark::Pods(arguments) => pods::run(&arguments),
+        Benchmark::PodWatch(arguments) => pod_watch::run(&arguments),
         Benchmark::Intentions(arguments) => intentions::run(&arguments),
         Benchmark::Agents(arguments) => agents::run(&arguments),
         Benchmark::Acknowledgements(arguments) => acknowledgements::run(&arguments),
