@@ -170,7 +170,7 @@ impl<'a> Matches<'a> {
         Ok(matches)
     }
 
-    /// Applies rule 1. A Service without pods still decides, so that a replica never stands in for a missing primary.
+    /// Applies rule 1. A Service without pods still decides, so that a replica never replaces a missing primary.
     fn deciding_service(&self, account: &str, pods: &[&Pod], members: &[usize]) -> Option<&'a str> {
         let (name, selected) = self.pods_by_service.get_key_value(account)?;
         let annotated_service = &pods[*members.first()?].annotated_service;

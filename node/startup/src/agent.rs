@@ -226,6 +226,14 @@ impl Agent {
         Ok(AgentDirectory::open(data_dir, &ports.open_storage)?.reset(&*ports.key_factory)?)
     }
 
+    /// Deletes a pod agent's stored login from `data_dir`, so that no later start resumes it.
+    pub fn forget_login(data_dir: &Path, ports: &AgentPorts) -> Result<(), AgentStartError> {
+        let deleted = AgentDirectory::open(data_dir, &ports.open_storage)?.login_file().delete();
+
+        let what = "delete the stored login in";
+        Ok(deleted.map_err(|source| AgentDirectoryError::Io { what, path: data_dir.into(), source })?)
+    }
+
     async fn join_and_run(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {
         if let Some(address) = options.https.into_iter().chain(options.http).find(|address| !address.ip().is_loopback())
         {

@@ -54,8 +54,10 @@ impl Mesh {
 
     #[track_caller]
     fn wait_for_refusal_of(&self, pod: &str) {
-        let pod = format!("shop/{pod}");
-        self.setup.wait_for_problems("the refusal", |problems| problems.contains(REFUSED) && problems.contains(&pod));
+        wait::until_within("the refusal", LEADER_TIMEOUT, || {
+            let problem = status::problem_messages(&self.setup.cluster, REFUSED);
+            wait::holds(problem.contains(&format!("shop/{pod}")), || problem)
+        });
     }
 
     /// Replaces the token of `web`, as the kubelet does.

@@ -132,7 +132,7 @@ impl<'a> Watch<'a> {
         Ok(true)
     }
 
-    /// Returns `false` if the event says that the history is gone.
+    /// Returns `false` if the event reports that the history was discarded.
     fn handle_event<T: DeserializeOwned>(
         &mut self,
         line: &[u8],

@@ -115,7 +115,12 @@ impl SidecarStartup<'_> {
         }
 
         // The stored identity is discarded only after a successful login, so it survives an outage.
-        let join_token = self.log_in().await?;
+        let login = self.log_in().await;
+        if matches!(&login, Err(error @ CliError::Refused { .. }) if !is_transient(error)) {
+            Agent::forget_login(data_dir, self.ports)?;
+        }
+
+        let join_token = login?;
         if stored_key.is_some() {
             tracing::warn!("no server accepted this agent's stored key, so it logged in again with a new key");
             Agent::reset(data_dir, self.ports)?;
