@@ -26,6 +26,13 @@ pub(crate) struct Application {
     pod_addresses: Vec<SocketAddr>,
 }
 
+/// The address on which a probe has reached the application.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reached {
+    Configured,
+    PodAddress,
+}
+
 impl Application {
     pub(crate) fn new(network: Arc<dyn RelayNetwork>, address: &str, pod_ips: &[IpAddr]) -> Self {
         let configured = Endpoints::new(network.clone(), &[("", &[address.to_owned()])], Selection::First);
@@ -52,14 +59,14 @@ impl Application {
 
     /// Checks that the port accepts connections. Loopback comes first, because MySQL blocks any other client address
     /// after repeated empty connections.
-    pub(crate) async fn probe(&self) -> io::Result<()> {
-        let connection = match self.connect_to_configured().await {
-            Ok(connection) => connection,
-            Err(error) => self.connect_to_pod().await?.ok_or(error)?,
+    pub(crate) async fn probe(&self) -> io::Result<Reached> {
+        let (connection, reached) = match self.connect_to_configured().await {
+            Ok(connection) => (connection, Reached::Configured),
+            Err(error) => (self.connect_to_pod().await?.ok_or(error)?, Reached::PodAddress),
         };
 
         close(connection).await;
-        Ok(())
+        Ok(reached)
     }
 
     async fn connect_to_configured(&self) -> io::Result<BoxedRelayStream> {
@@ -90,7 +97,7 @@ pub(crate) async fn close(mut connection: BoxedRelayStream) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::collections::VecDeque;
 
     use carrack_base::network::relay::RelayListener;
@@ -102,8 +109,8 @@ mod tests {
 
     use super::*;
 
-    const POD_IP: &str = "192.0.2.1";
-    const LOOPBACK: &str = "127.0.0.1";
+    pub(crate) const POD_IP: &str = "192.0.2.1";
+    pub(crate) const LOOPBACK: &str = "127.0.0.1";
 
     /// Gives each attempt the next result. An accepted connection sends the address that it was opened to.
     struct ScriptedNetwork(Mutex<VecDeque<(&'static str, Option<io::ErrorKind>)>>);
@@ -133,9 +140,12 @@ mod tests {
         }
     }
 
+    pub(crate) fn network(script: &[(&'static str, Option<io::ErrorKind>)]) -> Arc<dyn RelayNetwork> {
+        Arc::new(ScriptedNetwork(Mutex::new(script.iter().copied().collect())))
+    }
+
     fn application(script: &[(&'static str, Option<io::ErrorKind>)]) -> Application {
-        let network = Arc::new(ScriptedNetwork(Mutex::new(script.iter().copied().collect())));
-        Application::new(network, "127.0.0.1:8080", &[POD_IP.parse().unwrap()])
+        Application::new(network(script), "127.0.0.1:8080", &[POD_IP.parse().unwrap()])
     }
 
     async fn relayed_to(script: &[(&'static str, Option<io::ErrorKind>)]) -> Option<String> {
@@ -160,8 +170,8 @@ mod tests {
     async fn a_probe_tries_loopback_first() {
         let refused = (LOOPBACK, Some(ConnectionRefused));
 
-        assert!(application(&[(LOOPBACK, None)]).probe().await.is_ok());
-        assert!(application(&[refused, (POD_IP, None)]).probe().await.is_ok());
+        assert_eq!(application(&[(LOOPBACK, None)]).probe().await.unwrap(), Reached::Configured);
+        assert_eq!(application(&[refused, (POD_IP, None)]).probe().await.unwrap(), Reached::PodAddress);
         assert!(application(&[refused, (POD_IP, Some(ConnectionRefused))]).probe().await.is_err());
     }
 }

@@ -17,6 +17,7 @@ use carrack_base::{
     network::relay::{BoxedRelayStream, RelayListener},
     tls::mesh::MeshPeer,
 };
+use futures::TryFutureExt;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, watch},
@@ -93,7 +94,7 @@ impl Inbound {
     pub(super) async fn run_health_checks(self: Arc<Self>) {
         tokio::join!(
             self.health.authorization.run(|| self.agent.probe_authorization(&self.service)),
-            self.health.application.run(|| self.application.probe()),
+            self.health.application.run(|| self.application.probe().map_ok(drop)),
         );
     }
 

@@ -113,7 +113,7 @@ impl SidecarRegistration {
         }
 
         match &mut self.pod {
-            Some(pod) => pod.check(&self.check).await,
+            Some(pod) => pod.check(&self.check, !self.health.application.is_known_down()).await,
             None => self.check.run().await,
         }
     }

@@ -80,6 +80,11 @@ impl HealthCheck {
         !self.state().is_down || self.next_probe_succeeds().await
     }
 
+    /// Returns the latest result without waiting for a probe.
+    pub(crate) fn is_known_down(&self) -> bool {
+        self.state().is_down
+    }
+
     /// Like [`Self::is_up`], but also probes a dependency that is up and has not been probed recently.
     pub(super) async fn is_confirmed_up(&self) -> bool {
         let is_recent = self.state().last_probe.is_some_and(|time| time.elapsed() < PROBE_INTERVAL);

@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{CheckUrl, ValidatedRegistration};
 use crate::{
-    application::{Application, close},
+    application::{Application, Reached, close},
     endpoints::within_timeout,
 };
 
@@ -20,7 +20,7 @@ const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 /// Maximum time for discarding the response after its status line.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(250);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CheckResult {
     pub(super) status: CheckStatus,
     /// A description for operators. It omits the URL's path and the response's text, which may contain secrets.
@@ -47,7 +47,7 @@ impl ApplicationCheck {
     }
 
     pub(super) async fn run(&self) -> CheckResult {
-        let Some((url, application)) = &self.http else { return self.check_port().await };
+        let Some((url, application)) = &self.http else { return self.check_port().await.0 };
 
         let (status, detail) = match within_timeout(request_status(url, application)).await {
             Ok(code @ 300..=399) if url.allows_redirects => (CheckStatus::Passing, format!("status {code}")),
@@ -58,12 +58,14 @@ impl ApplicationCheck {
     }
 
     /// Checks only that the service's port accepts connections.
-    pub(super) async fn check_port(&self) -> CheckResult {
-        let (status, detail) = match within_timeout(self.application.probe()).await {
-            Ok(()) => (CheckStatus::Passing, "connected".into()),
+    pub(super) async fn check_port(&self) -> (CheckResult, Option<Reached>) {
+        let probed = within_timeout(self.application.probe()).await;
+        let (status, detail) = match &probed {
+            Ok(_) => (CheckStatus::Passing, "connected".into()),
             Err(error) => (CheckStatus::Critical, error.to_string()),
         };
-        CheckResult { status, output: format!("TCP check of {}: {detail}", self.address) }
+
+        (CheckResult { status, output: format!("TCP check of {}: {detail}", self.address) }, probed.ok())
     }
 }
 

@@ -7,6 +7,7 @@ use carrack_proto::catalog::PodState;
 use tokio::{sync::watch, time::timeout};
 
 use super::check::{ApplicationCheck, CheckResult};
+use crate::application::Reached;
 
 /// How long the first check waits for the pod's state. A replica would otherwise get its primary's clients briefly.
 const FIRST_STATE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,11 +50,13 @@ pub(crate) struct PodHealth {
     /// The last state, or `None` if none has ever arrived.
     states: watch::Receiver<Option<PodState>>,
     follows_readiness: bool,
+    /// The last check of the port, if it has reached the application only on the pod's address.
+    pod_address_check: Option<CheckResult>,
 }
 
 impl PodHealth {
     pub(crate) fn new(mode: FollowPod, states: watch::Receiver<Option<PodState>>) -> Self {
-        Self { states, follows_readiness: mode == FollowPod::Always }
+        Self { states, follows_readiness: mode == FollowPod::Always, pod_address_check: None }
     }
 
     pub(super) async fn wait_for_first_state(&mut self) {
@@ -67,15 +70,25 @@ impl PodHealth {
         }
     }
 
-    pub(super) async fn check(&mut self, application: &ApplicationCheck) -> CheckResult {
-        match self.decide() {
-            Decision::OwnCheck => application.run().await,
-            Decision::CheckPort(reason) => {
-                let result = application.check_port().await;
-                CheckResult { output: format!("{reason}; {}", result.output), ..result }
-            }
-            Decision::Critical(output) => CheckResult { status: CheckStatus::Critical, output },
+    /// `is_up` says whether the last connection of a client has reached the application.
+    pub(super) async fn check(&mut self, application: &ApplicationCheck, is_up: bool) -> CheckResult {
+        let earlier = self.pod_address_check.take().filter(|_| is_up);
+        let reason = match self.decide() {
+            Decision::OwnCheck => return application.run().await,
+            Decision::Critical(output) => return CheckResult { status: CheckStatus::Critical, output },
+            Decision::CheckPort(reason) => reason,
+        };
+
+        // MySQL would block the pod's address, and thus every client, after repeated empty connections from it.
+        let (result, reached) = match earlier {
+            Some(result) => (result, Some(Reached::PodAddress)),
+            None => application.check_port().await,
+        };
+        if reached == Some(Reached::PodAddress) {
+            self.pod_address_check = Some(result.clone());
         }
+
+        CheckResult { output: format!("{reason}; {}", result.output), ..result }
     }
 
     fn decide(&mut self) -> Decision {
@@ -104,7 +117,30 @@ impl PodHealth {
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind::ConnectionRefused;
+
     use super::*;
+    use crate::{
+        RegistrationOptions,
+        application::tests::{LOOPBACK, POD_IP, network},
+    };
+
+    #[tokio::test]
+    async fn the_pods_address_is_checked_again_only_after_a_client_has_failed() {
+        let refused = |address| (address, Some(ConnectionRefused));
+        let network = network(&[refused(LOOPBACK), (POD_IP, None), refused(LOOPBACK), refused(POD_IP)]);
+
+        let inbound = ("0.0.0.0:1".parse().unwrap(), format!("{LOOPBACK}:3306"));
+        let settings = RegistrationOptions::default().validate(Some(&inbound)).unwrap();
+        let application = ApplicationCheck::new(&network, &settings, &[POD_IP.parse().unwrap()]);
+
+        let ready = PodState { is_ready: true, is_selected: true, ..PodState::default() };
+        let mut health = PodHealth::new(FollowPod::Always, watch::channel(Some(ready)).1);
+        for _ in 0..3 {
+            assert_eq!(health.check(&application, true).await.status, CheckStatus::Passing);
+        }
+        assert_eq!(health.check(&application, false).await.status, CheckStatus::Critical);
+    }
 
     /// Returns the decision after each pair of readiness and selection, starting with the one without a state.
     fn decisions(mode: FollowPod, states: &[(bool, bool)]) -> Vec<&'static str> {
