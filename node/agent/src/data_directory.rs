@@ -1,6 +1,6 @@
 //! The agent's data directory. It stores the agent's identity, its key and certificate, the addresses of its
 //! servers, the revocations that it has received, and the services that are registered over HTTP, with their tokens.
-//! A pod agent also stores its encrypted login. Leaves and all other token data are only kept in memory.
+//! A pod agent also stores its encrypted login and its pod's state. Leaves and all other token data are only kept in memory.
 
 use std::{
     io,
@@ -26,7 +26,12 @@ use carrack_ports::Files;
 use carrack_proto::stored::{self, DecodeError, Kind, Schema};
 use serde::{Deserialize, Serialize};
 
-use crate::{known_revocations::KnownRevocations, services::RegistrationFiles, stored_login::LoginFile};
+use crate::{
+    known_revocations::KnownRevocations,
+    services::RegistrationFiles,
+    stored_login::LoginFile,
+    stored_pod_state::{self, PodStateFile},
+};
 
 /// The file whose presence shows that the agent has joined.
 pub const AGENT_FILE: &str = "agent.toml";
@@ -200,14 +205,21 @@ impl AgentDirectory {
         RegistrationFiles::new(self.root.clone(), self.files.clone())
     }
 
+    pub fn pod_state_file(&self) -> PodStateFile {
+        PodStateFile(self.files.clone())
+    }
+
     pub fn login_file(&self) -> LoginFile {
         LoginFile(self.files.clone())
     }
 
-    /// Deletes the agent's identity, so that the agent joins again on its next start.
+    /// Deletes the agent's identity, so that the agent joins again on its next start. It may then belong to another pod.
     pub fn delete_identity(&self) -> Result<(), AgentDirectoryError> {
-        let removed = self.files.remove(AGENT_FILE);
-        removed.map_err(|source| AgentDirectoryError::Io { what: "delete", path: self.root.join(AGENT_FILE), source })
+        for name in [stored_pod_state::FILE, AGENT_FILE] {
+            let removed = self.files.remove(name);
+            removed.map_err(|source| AgentDirectoryError::Io { what: "delete", path: self.root.join(name), source })?;
+        }
+        Ok(())
     }
 
     /// Returns the private key that identifies the agent to the servers. The first call generates it.

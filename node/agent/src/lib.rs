@@ -27,5 +27,6 @@ pub mod server_connection;
 pub mod services;
 pub mod state_cache;
 pub mod stored_login;
+pub mod stored_pod_state;
 pub mod traffic_report;
 pub mod trust_report;

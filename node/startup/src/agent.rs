@@ -252,6 +252,9 @@ impl Agent {
         tls_identity.set_credential(&directory.credential(&*ports.key_factory)?)?;
 
         let state_cache = Arc::new(StateCache::new(ports.wall_clock.clone(), directory.revocations()?));
+        let pod_state_file = directory.pod_state_file();
+        pod_state_file.restore(state_cache.own_pod());
+
         let metrics = Arc::new(Metrics::for_agent());
         let https_problem = options.https.map(|_| initial_https_problem(&tls_identity));
         let link = ServerLink::new(
@@ -339,6 +342,7 @@ impl Agent {
                     watch_bundles(&state_cache, &leaves, &directory, &identity, contacts),
                     watch_revocations(&state_cache, &leaves),
                     save_revocations(&state_cache, &directory),
+                    pod_state_file.save_changes(state_cache.own_pod()),
                 );
             }
         };

@@ -99,6 +99,8 @@ kinds! {
     AgentRegistration = 17,
     /// The encrypted login of a pod agent. It belongs to feature level 6.
     PodLogin = 18,
+    /// The last state of a pod agent's pod. It belongs to feature level 6.
+    PodState = 19,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.

@@ -16,6 +16,11 @@ impl OwnPod {
     /// Subscribes to the pod's state. The agent requests it from the servers only after the first call.
     pub fn watch(&self) -> watch::Receiver<Option<PodState>> {
         self.has_watcher.send_replace(true);
+        self.states()
+    }
+
+    /// Subscribes to the pod's state without requesting it.
+    pub(crate) fn states(&self) -> watch::Receiver<Option<PodState>> {
         self.state.subscribe()
     }
 

@@ -40,8 +40,13 @@ impl ScriptedOperator {
             self.withdraw_and_restore(CHANGING).await?;
         }
 
+        self.shared.kubernetes.count_withdrawal(PRIMARY, &CHANGING.name());
+        CHANGING.set_selected(&self.shared, false);
+        self.wait_for_health(CHANGING, false).await?;
+
         self.fail_watches().await?;
         self.restart_during_outage().await?;
+        CHANGING.set_selected(&self.shared, true);
         self.restart_after_refusal().await?;
 
         sleep_until(self.formed_at + self.shared.scenario.chaos).await;
@@ -104,9 +109,15 @@ impl ScriptedOperator {
     async fn restart_during_outage(&mut self) -> Outcome {
         let outage = if self.chance(2) { ApiServerBehavior::Unavailable } else { ApiServerBehavior::Unresponsive };
         self.force_api_server(outage);
-        self.restart_agent(RESTARTING).await?;
-        self.wait(resumption::NAME, |shared| resumption::check_logged_in(shared, RESTARTING)).await?;
+        for pod in [CHANGING, RESTARTING] {
+            self.restart_agent(pod).await?;
+            self.wait(resumption::NAME, |shared| resumption::check_logged_in(shared, pod)).await?;
+        }
         self.shared.mark(CoveragePoint::PodLoginResumed);
+
+        // Both sidecars have restarted, and no server can say that this pod is not selected.
+        sleep(FAILOVER_DURATION).await;
+        self.wait_for_health(CHANGING, false).await?;
 
         // The leader's own checks cannot notice this, because the pod and its account remain.
         self.shared.kubernetes.revoke_token(PRIMARY, &RESTARTING.name(), &RESTARTING.token());
