@@ -165,11 +165,17 @@ impl Callers {
             return Err(IdentityError::Denied(reason.clone()));
         }
 
+        // A pod agent also logs in without a calling program.
+        let caller_name = if self.sidecar.is_some() { "the pod".into() } else { caller.to_string() };
         let secret = self.log_in(caller).await.inspect_err(|error| {
             if let IdentityError::Denied(reason) = error {
                 if is_new_denial(last_denial.as_ref(), reason) {
-                    log::info!(%caller, why = reason, "refused to issue an identity to a program connected to the agent's \
-                        socket");
+                    log::info!(
+                        caller = caller_name,
+                        why = reason,
+                        "refused to issue an identity to a program connected to the agent's \
+                        socket"
+                    );
                 }
                 *last_denial = Some((Instant::now(), reason.clone()));
             }
@@ -178,7 +184,7 @@ impl Callers {
         *last_denial = None;
 
         let permissions = self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
-        log::info!(%caller, token = %permissions.accessor, "a program connected to the agent's socket has logged in");
+        log::info!(caller = caller_name, token = %permissions.accessor, "a program connected to the agent's socket has logged in");
         Ok((secret, permissions))
     }
 

@@ -366,7 +366,7 @@ problems! {
         "Start a [registered gateway](../guides/gateways.md#routing-from-the-catalog). If the datacenters can reach each \
          other directly, list the remote addresses in the upstream instead.";
     PodWatchFailing = "pod_watch_failing", Warning, Datacenter, "5m":
-        "A server cannot watch the Pods and Services of a namespace, so its injected pods keep their last known readiness.",
+        "A server cannot watch the Pods and Services of a namespace, so new pods serve regardless of their readiness and Services.",
         "`carrack status` names the namespace and the cause. The servers need `list` and `watch` on both, and on \
          Namespaces for `inject.enroll_by_label`. See [health](../reference/injection.md#health).";
     PodLoginRefused = "pod_login_refused", Warning, Datacenter, "5m":

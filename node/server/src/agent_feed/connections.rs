@@ -248,8 +248,8 @@ impl ConnectedAgents {
 
         let others = if others > 0 { format!(" (and {others} more)") } else { String::new() };
         Some(format!(
-            "the login of the pod {first}{others} is refused, so it rejects its clients; restart the pod. If its service \
-             account was recreated, it also recovers when Kubernetes renews its token. Its agent's log has the cause"
+            "the login of the pod {first}{others} is refused, so it rejects its clients; make sure that its \
+             service account exists, and restart the pod. Its agent's log has the cause"
         ))
     }
 

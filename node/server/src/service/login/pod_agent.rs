@@ -48,8 +48,8 @@ enum PodAgentRefusal {
     )]
     UnlistedNamespace(String),
     #[error(
-        "the Kubernetes namespace `{0}` may not run pod agents; run `kubectl label namespace {0} \
-         {MESH_LABEL}={ANNOTATED}`. The label has no effect on kube-system and on the servers' own namespace"
+        "the Kubernetes namespace `{0}` may not run pod agents; unless it is kube-system or the servers' own \
+         namespace, enroll it with `kubectl label namespace {0} {MESH_LABEL}={ANNOTATED}`"
     )]
     UnlabeledNamespace(String),
     #[error("the token is not bound to a pod; log in with a token that Kubernetes projects into the agent's pod")]
