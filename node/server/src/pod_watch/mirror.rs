@@ -16,6 +16,8 @@ use tokio::{
 use crate::{context::ServerContext, status::reports::workers::WorkerProblem};
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
+/// An additional delay for each object of a list that was in vain. A role may allow the list, but not the watch.
+const RETRY_DELAY_PER_OBJECT: Duration = Duration::from_millis(5);
 /// Maximum memory of one collection. It is enough for about 20,000 pods in one namespace.
 const BYTES_MAX: usize = 32 << 20;
 /// How long a watch that has worked may fail before it is a problem. A restart of the API server takes less.
@@ -135,7 +137,8 @@ pub(super) async fn run<T: WatchedObject>(
         let failed_at = if was_established { Instant::now() } else { started_at };
         health.record_failure(&result.err().unwrap_or_else(gap), failed_at);
 
-        let delay = backoff.next_delay();
+        let wasted_objects = listed.map_or(0, |objects| u32::try_from(objects.iter().len()).unwrap_or(u32::MAX));
+        let delay = backoff.next_delay() + RETRY_DELAY_PER_OBJECT * wasted_objects;
         sleep(delay / 2 + up_to_half(delay, &*context.entropy)).await;
     }
 }
