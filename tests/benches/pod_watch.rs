@@ -42,6 +42,10 @@ pub(crate) fn run(arguments: &PodWatchArguments) -> anyhow::Result<()> {
     let kubernetes = PodCluster::start(&cluster)?;
     let server = [cluster.any().process_id()];
 
+    // The recommended role for node agents allows a list, which would distort the figures without the watch.
+    kubernetes
+        .kubectl(r#"patch clusterrole carrack-pod-reviewer --type=json -p=[{"op":"remove","path":"/rules/2"}]"#)?;
+
     progress("creating the pods");
     create_workloads(&kubernetes, pod_count)?;
 
