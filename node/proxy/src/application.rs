@@ -149,9 +149,9 @@ pub(crate) mod tests {
     }
 
     async fn relayed_to(script: &[(&'static str, Option<io::ErrorKind>)]) -> Option<String> {
-        let mut address = String::new();
-        application(script).connect().await.ok()?.read_to_string(&mut address).await.unwrap();
-        Some(address)
+        let mut address = Vec::new();
+        application(script).connect().await.ok()?.read_to_end(&mut address).await.unwrap();
+        Some(String::from_utf8(address).unwrap())
     }
 
     #[tokio::test]
