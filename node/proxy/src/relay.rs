@@ -2,10 +2,11 @@
 //! becomes a reset.
 
 use std::{
+    future::poll_fn,
     io,
     pin::{Pin, pin},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -19,12 +20,12 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-/// Buffer size per direction: four TLS records.
+/// Maximum size of one read: four TLS records.
 const COPY_BYTES: usize = 64 * 1024;
 /// How long a reset is delayed to deliver the data that arrived before it, such as an error response.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between the checks for a dead peer that no read or write reveals.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 enum Failure {
     Read(io::Error),
@@ -114,17 +115,15 @@ fn check_peer(side: &Side<'_>, other: &Side<'_>) -> io::Result<()> {
 }
 
 /// Copies bytes from the source to the destination, and then forwards the end of the stream.
-async fn forward<'a>(mut source: &Side<'a>, mut destination: &Side<'a>) -> Result<(), Failure> {
+async fn forward<'a>(source: &Side<'a>, mut destination: &Side<'a>) -> Result<(), Failure> {
     let read_failed = move |error| Failure::Read(source.fail(error));
     let write_failed = move |error| Failure::Write(destination.fail(error));
 
     // A TLS stream that closes without close_notify is a read error.
-    let mut buffer = Vec::with_capacity(COPY_BYTES);
-    while source.read_buf(&mut buffer).await.map_err(read_failed)? > 0 {
+    while let Some(chunk) = read_chunk(source).await.map_err(read_failed)? {
         source.has_sent_data.store(true, Relaxed);
-        destination.write_all(&buffer).await.map_err(write_failed)?;
+        destination.write_all(&chunk).await.map_err(write_failed)?;
         destination.flush().await.map_err(write_failed)?;
-        buffer.clear();
     }
 
     // The kernel reports a reset only once. If a write has already consumed the error, a read returns EOF.
@@ -135,6 +134,16 @@ async fn forward<'a>(mut source: &Side<'a>, mut destination: &Side<'a>) -> Resul
     destination.shutdown().await.map_err(write_failed)?;
     source.is_half_closed.store(true, Relaxed);
     Ok(())
+}
+
+/// Returns `None` at the end of the stream. It holds no buffer while it waits, because most connections are idle.
+async fn read_chunk(mut source: &Side<'_>) -> io::Result<Option<Vec<u8>>> {
+    poll_fn(|context| {
+        let mut chunk = Vec::with_capacity(COPY_BYTES);
+        let count = ready!(pin!(source.read_buf(&mut chunk)).poll(context))?;
+        Poll::Ready(Ok((count > 0).then_some(chunk)))
+    })
+    .await
 }
 
 /// One connection of a relay. Both directions and the periodic check share it, within one task.
