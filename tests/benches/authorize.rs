@@ -13,6 +13,7 @@ use carrack_authority::{
     revocation::RevokedIssuers,
     spiffe::{Name, SpiffeId, TrustDomain},
     time::Timestamp,
+    x509::signature_cache::SignatureCache,
 };
 use carrack_tests::{agent::Agent, cluster::Cluster, wait};
 use clap::Args;
@@ -195,6 +196,7 @@ fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
         deleted_namespace: None,
         roots: &[],
         issuers: &[],
+        signatures: &SignatureCache::default(),
         now: Timestamp(1_800_000_000_000),
     };
 

@@ -180,7 +180,19 @@ pub fn verify_path(
     now: Timestamp,
     usage: Usage,
 ) -> Result<CertificateFacts, ChainError> {
-    verify_with_profile(leaf, intermediates, anchors, now, usage, Profile::Own, &SignatureCache::default())
+    verify_path_with_cache(leaf, intermediates, anchors, now, usage, &SignatureCache::default())
+}
+
+/// Like [`verify_path`], for a caller that sees the same certificates repeatedly.
+pub fn verify_path_with_cache(
+    leaf: &[u8],
+    intermediates: &[&[u8]],
+    anchors: &[&[u8]],
+    now: Timestamp,
+    usage: Usage,
+    cache: &SignatureCache,
+) -> Result<CertificateFacts, ChainError> {
+    verify_with_profile(leaf, intermediates, anchors, now, usage, Profile::Own, cache)
 }
 
 pub(super) fn verify_with_profile(
@@ -203,7 +215,7 @@ pub(super) fn verify_with_profile(
     let anchors = anchors.iter().map(anchor_from_trusted_cert).collect::<Result<Vec<_>, _>>()?;
 
     let verifiers = Parameters::current().signature_verifiers.iter().copied();
-    let cached = Vec::from_iter(verifiers.map(|algorithm| CachedAlgorithm { algorithm, cache, intermediates }));
+    let cached = Vec::from_iter(verifiers.map(|algorithm| CachedAlgorithm { algorithm, cache }));
     let intermediates: Vec<_> = intermediates.iter().map(|der| CertificateDer::from(*der)).collect();
     let certificate = CertificateDer::from(leaf);
     let end_entity = EndEntityCert::try_from(&certificate)?;

@@ -1,5 +1,5 @@
-//! Caches successful verifications of the signatures on CA certificates. Thousands of an agent's leaves share one
-//! chain. The leaf's own signature and all other path checks are still verified for every leaf.
+//! Caches successful verifications of certificate signatures. Only the validity of a signature is cached, which never
+//! changes. The path, its expiry, revocations and the trusted roots are checked again for every chain.
 
 use std::{
     collections::BTreeSet,
@@ -7,12 +7,13 @@ use std::{
 };
 
 use rustls_pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm};
+use sha2::{Digest, Sha256};
 
-/// Maximum number of cached signatures. Each server has one issuer, and a chain has few other certificates.
-const SIGNATURES_MAX: usize = 64;
+/// Maximum number of cached signatures. A full cache takes about 200 KiB.
+const SIGNATURES_MAX: usize = 4096;
 
-/// All inputs of a verification: the two algorithm identifiers, the public key, the message and the signature.
-type Inputs = [Vec<u8>; 5];
+/// The SHA-256 digest of all inputs of a verification.
+type Inputs = [u8; 32];
 
 /// The signatures that are known to be valid.
 #[derive(Debug, Default)]
@@ -25,23 +26,16 @@ impl SignatureCache {
     }
 }
 
-/// A signature algorithm that uses a cache for the signatures of `intermediates`.
+/// A signature algorithm that uses a cache.
 #[derive(Debug)]
 pub(super) struct CachedAlgorithm<'a> {
     pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
     pub(super) cache: &'a SignatureCache,
-    pub(super) intermediates: &'a [&'a [u8]],
 }
 
 impl SignatureVerificationAlgorithm for CachedAlgorithm<'_> {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        // webpki passes a slice of the signed certificate. A leaf is verified only once, so it is not worth caching.
-        if !self.intermediates.iter().any(|der| der.as_ptr_range().contains(&message.as_ptr())) {
-            return self.algorithm.verify_signature(public_key, message, signature);
-        }
-
-        let inputs =
-            [&*self.public_key_alg_id(), &*self.signature_alg_id(), public_key, message, signature].map(<[u8]>::to_vec);
+        let inputs = digest([&self.public_key_alg_id(), &self.signature_alg_id(), public_key, message, signature]);
         if self.cache.lock().contains(&inputs) {
             return Ok(());
         }
@@ -63,6 +57,16 @@ impl SignatureVerificationAlgorithm for CachedAlgorithm<'_> {
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
         self.algorithm.signature_alg_id()
     }
+}
+
+/// The length prefixes keep bytes from moving between two inputs without changing the digest.
+fn digest(inputs: [&[u8]; 5]) -> Inputs {
+    let mut hash = Sha256::new();
+    for input in inputs {
+        hash.update((input.len() as u64).to_be_bytes());
+        hash.update(input);
+    }
+    hash.finalize().into()
 }
 
 #[cfg(test)]

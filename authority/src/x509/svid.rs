@@ -45,6 +45,17 @@ pub fn verify_svid(
     now: Timestamp,
     usage: Usage,
 ) -> Result<VerifiedSvid, SvidError> {
+    verify_svid_with_cache(chain, bundle_of, now, usage, &SignatureCache::default())
+}
+
+/// Like [`verify_svid`], for a caller that sees the same certificates repeatedly.
+pub fn verify_svid_with_cache(
+    chain: &[impl AsRef<[u8]>],
+    bundle_of: impl FnOnce(&TrustDomain) -> Vec<Der>,
+    now: Timestamp,
+    usage: Usage,
+    cache: &SignatureCache,
+) -> Result<VerifiedSvid, SvidError> {
     let chain: Vec<&[u8]> = chain.iter().map(AsRef::as_ref).collect();
     let (leaf, intermediates) = chain.split_first().ok_or(SvidError::NoCertificate)?;
     let claimed = CertificateFacts::read(leaf).map_err(ChainError::from)?;
@@ -61,8 +72,7 @@ pub fn verify_svid(
         return Err(SvidError::NoBundle(id.trust_domain().clone()));
     }
 
-    let facts =
-        verify_with_profile(leaf, intermediates, &roots, now, usage, Profile::Standard, &SignatureCache::default())?;
+    let facts = verify_with_profile(leaf, intermediates, &roots, now, usage, Profile::Standard, cache)?;
     Ok(VerifiedSvid { id, facts })
 }
 

@@ -28,6 +28,7 @@ use carrack_api::{
     http::{agent_api, agent_api::AgentApiState, serve},
     socket::{Socket, SocketLogins, callers::CallerAuthentication},
 };
+use carrack_authority::x509::signature_cache::SignatureCache;
 use carrack_base::{
     config::{
         agent::{AgentFiles, SocketSettings},
@@ -307,6 +308,7 @@ impl Agent {
             http_names: options.http_names.clone(),
             staleness_max: options.staleness_max,
             traffic: Traffic::default(),
+            signatures: SignatureCache::default(),
             https_problem: https_problem.clone(),
         });
 

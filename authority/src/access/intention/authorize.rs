@@ -12,8 +12,9 @@ use crate::{
     time::Timestamp,
     x509::{
         CertificateFacts,
-        chain::{Usage, certified_root_id, verify_path},
-        svid::{SvidError, verify_svid},
+        chain::{Usage, certified_root_id, verify_path_with_cache},
+        signature_cache::SignatureCache,
+        svid::{SvidError, verify_svid_with_cache},
     },
 };
 
@@ -67,6 +68,7 @@ pub struct AuthorizationContext<'a> {
     pub roots: &'a [Der],
     /// Locally known issuers, used to complete the chain of a client that presents only its leaf.
     pub issuers: &'a [Der],
+    pub signatures: &'a SignatureCache,
     pub now: Timestamp,
 }
 
@@ -304,14 +306,22 @@ fn verify_client_chain(
 ) -> Result<(), SvidError> {
     if matches!(client, ClientId::Foreign(_)) {
         let chain = [&[&presented.der], intermediates].concat();
-        return verify_svid(&chain, |_| context.roots.to_vec(), context.now, Usage::Client).map(drop);
+        let roots = |_: &TrustDomain| context.roots.to_vec();
+        return verify_svid_with_cache(&chain, roots, context.now, Usage::Client, context.signatures).map(drop);
     }
 
     let intermediates: Vec<&[u8]> = intermediates.iter().map(|der| der.as_bytes()).collect();
     let roots: Vec<&[u8]> = context.roots.iter().map(Der::as_bytes).collect();
-    verify_path(presented.der.as_bytes(), &intermediates, &roots, context.now, Usage::Client)
-        .map(drop)
-        .map_err(SvidError::from)
+    verify_path_with_cache(
+        presented.der.as_bytes(),
+        &intermediates,
+        &roots,
+        context.now,
+        Usage::Client,
+        context.signatures,
+    )
+    .map(drop)
+    .map_err(SvidError::from)
 }
 
 /// Checks the presented certificate's identity, serial number and validity period. Returns the reason if one of them is
@@ -340,7 +350,7 @@ fn certificate_error(connection: &Connection<'_>, facts: &CertificateFacts, now:
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::sync::{Arc, LazyLock};
 
     use super::*;
     use crate::{
@@ -355,6 +365,8 @@ mod tests {
         },
     };
 
+    /// All tests share the cache, so each denial also holds for a chain whose signatures are cached.
+    static SIGNATURES: LazyLock<SignatureCache> = LazyLock::new(SignatureCache::default);
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
     fn name(text: &str) -> Name {
@@ -397,6 +409,7 @@ mod tests {
             deleted_namespace: None,
             roots: &[],
             issuers: &[],
+            signatures: &SIGNATURES,
             now: NOW,
         };
 
@@ -482,6 +495,7 @@ mod tests {
                 deleted_namespace: None,
                 roots: std::slice::from_ref(&self.root.der),
                 issuers,
+                signatures: &SIGNATURES,
                 now: testing::NOW,
             };
 
@@ -567,6 +581,7 @@ mod tests {
                 deleted_namespace: None,
                 roots: &[],
                 issuers: &[],
+                signatures: &SIGNATURES,
                 now: NOW,
             };
             authorize([&allow(source, "db")], &connection, &context)

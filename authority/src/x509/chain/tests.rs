@@ -252,7 +252,7 @@ fn a_chain_is_refused_for_both_roles_if_any_certificate_allows_only_servers() {
 }
 
 #[test]
-fn a_cached_issuer_signature_does_not_validate_a_changed_chain() {
+fn a_cached_signature_does_not_validate_a_changed_chain() {
     let mesh = mesh();
     let cache = SignatureCache::default();
     let leaf = sign_custom(&mesh.issuer, seeded(2), leaf_template(&[&service("web").to_string()]), &*seeded(4));
@@ -262,14 +262,14 @@ fn a_cached_issuer_signature_does_not_validate_a_changed_chain() {
     };
 
     assert!(is_valid(leaf, issuer, root, NOW));
-    assert_eq!(cache.count(), 1, "only the issuer's signature is cached");
+    assert_eq!(cache.count(), 2, "the signatures of the issuer and the leaf are cached");
 
     let with_flipped_bit = |der: &[u8], position: usize| {
         let mut der = der.to_vec();
         der[position] ^= 1;
         der
     };
-    assert!(!is_valid(&with_flipped_bit(leaf, leaf.len() - 1), issuer, root, NOW));
+    assert!((0..leaf.len()).all(|position| !is_valid(&with_flipped_bit(leaf, position), issuer, root, NOW)));
     assert!((0..issuer.len()).all(|position| !is_valid(leaf, &with_flipped_bit(issuer, position), root, NOW)));
     assert!(!is_valid(leaf, issuer, root, NOW.plus(DAY * 2)));
     assert!(verify_chain_for_both_roles(leaf, &[issuer], &[], NOW, &cache).is_err());

@@ -34,6 +34,7 @@ use carrack_authority::{
     catalog::CheckStatus::{Critical, Passing, Warning},
     spiffe::Name,
     text::{redacted::Redacted, stable_text::without_denied_prefix},
+    x509::signature_cache::SignatureCache,
 };
 use carrack_base::{
     config::duration,
@@ -88,6 +89,8 @@ pub struct AgentApiState {
     pub staleness_max: Option<Duration>,
     /// The authorization decisions that have not been reported to a server yet.
     pub traffic: Traffic,
+    /// The verified signatures in the chains of authorized clients.
+    pub signatures: SignatureCache,
     /// `None` if `listen.https` is disabled.
     pub https_problem: Option<HttpsProblem>,
 }

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_agent::leaf_cache::LeafCache;
-use carrack_authority::{WatchKey, access::acl::AccessorId, roots::root::Ca, spiffe::Name};
+use carrack_authority::{
+    WatchKey, access::acl::AccessorId, roots::root::Ca, spiffe::Name, x509::signature_cache::SignatureCache,
+};
 use carrack_base::limits::FairCounter;
 use carrack_raft::WATCHERS_MAX;
 use carrack_server::{
@@ -79,6 +81,8 @@ pub struct ApiState {
     pub(crate) forwarding: ForwardingLimits,
     pub(crate) problems_counted_at: Mutex<Option<Instant>>,
     pub(crate) sign_in_links: SignInLinks,
+    /// The verified signatures in the chains of authorized clients.
+    pub(crate) signatures: SignatureCache,
 }
 
 impl ApiState {
@@ -94,6 +98,7 @@ impl ApiState {
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
             problems_counted_at: Mutex::default(),
             sign_in_links: SignInLinks::default(),
+            signatures: SignatureCache::default(),
             token_lists: TokenListCache::default(),
             catalog_reads: ReadBudget::default(),
             forwarding: ForwardingLimits::default(),

@@ -93,6 +93,7 @@ impl AgentApiState {
             }),
             roots: &roots,
             issuers: &query.issuers(|| bundle.update.issuers.iter().map(|(id, certificate)| (*id, certificate))),
+            signatures: &self.signatures,
             now: self.state_cache.now(),
         };
 

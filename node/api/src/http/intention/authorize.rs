@@ -213,6 +213,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
         deleted_namespace: query.deleted_namespace(|name| state.access().is_namespace_deleted(name)),
         roots: &roots,
         issuers: &if is_any_revoked { query.issuers(|| state.issuer_certificates()) } else { Vec::new() },
+        signatures: &request.api_state.signatures,
         now: request.now(),
     };
 

@@ -10,8 +10,9 @@ use carrack_authority::{
     time::Timestamp,
     x509::{
         CertificateError, CertificateFacts,
-        chain::{ChainError, INTERMEDIATES_MAX, Usage, certified_root_id, verify_path},
-        svid::{SvidError, verify_svid},
+        chain::{ChainError, INTERMEDIATES_MAX, Usage, certified_root_id, verify_path_with_cache},
+        signature_cache::SignatureCache,
+        svid::{SvidError, verify_svid_with_cache},
     },
 };
 
@@ -96,6 +97,7 @@ pub struct TrustUpdate {
 pub(super) struct MeshTrust {
     own: Option<TrustDomain>,
     current: TrustUpdate,
+    signatures: SignatureCache,
     generation: u64,
 }
 
@@ -140,7 +142,9 @@ impl MeshTrust {
         let verified = if self.is_own(&peer.id) {
             self.verify_own(peer, roots, now)
         } else {
-            verify_svid(&peer.chain, |_| roots.to_vec(), now, peer.usage).map(drop).map_err(PathError::Svid)
+            verify_svid_with_cache(&peer.chain, |_| roots.to_vec(), now, peer.usage, &self.signatures)
+                .map(drop)
+                .map_err(PathError::Svid)
         };
         verified.map_err(|reason| MeshPeerError::Untrusted { id: peer.id.clone(), reason: Box::new(reason) })
     }
@@ -192,8 +196,9 @@ impl MeshTrust {
         }
 
         let roots: Vec<&[u8]> = roots.iter().map(Der::as_bytes).collect();
-        let verified = verify_path(leaf.as_bytes(), &intermediates, &roots, now, peer.usage).map(drop);
-        verified.map_err(|error| revoked.map_or(PathError::Chain(error), |key| PathError::RevokedCa { key }))
+        let verified =
+            verify_path_with_cache(leaf.as_bytes(), &intermediates, &roots, now, peer.usage, &self.signatures);
+        verified.map(drop).map_err(|error| revoked.map_or(PathError::Chain(error), |key| PathError::RevokedCa { key }))
     }
 
     /// Returns the ID of the revoked issuer or root that a CA certificate certifies.
