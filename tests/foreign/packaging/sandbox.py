@@ -89,8 +89,8 @@ class Image:
         for source, path in [(binary, self.entrypoint[0]), *zip(libraries, libraries)]:
             self.path(path).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, self.path(path))
-        for directory in ["/etc", "/dev", "/proc"]:
-            self.path(directory).mkdir()
+        for mount_point in ["/etc", "/dev", "/proc"]:
+            self.path(mount_point).mkdir()
         for install in re.findall(r"install -d [^\\\n]+", containerfile):
             run(*install.replace("/volumes", str(self.root)).split())
         self.path("/etc/hosts").touch()
