@@ -57,6 +57,11 @@ fn a_compromise_with_a_dead_host_and_four_exposed_roots_fits_on_a_screen_and_nee
     let program = FileProgram::new("web");
     let _healthy = program.start_agent(&cluster, "healthy");
 
+    // The servers record a connection shortly after the agent has started to serve.
+    wait::until("the agent to count as connected", || {
+        let plan = cluster.carrack(&["ca", "dismiss", "--party", "agent/healthy", "--gone", "--plan"]);
+        wait::holds(plan.errors.contains("is connected"), || format!("{plan:?}"))
+    });
     let connected = cluster.carrack(&["ca", "dismiss", "--party", "agent/healthy", "--gone"]);
     assert!(connected.code == Some(1) && connected.errors.contains("is connected"), "{connected:?}");
 
