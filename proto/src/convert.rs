@@ -6,4 +6,5 @@ pub mod catalog;
 pub mod crl;
 pub mod envoy;
 pub mod party;
+pub mod socket;
 pub mod wan;

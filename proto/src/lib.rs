@@ -79,6 +79,11 @@ pub mod envoy_auth {
     pub const SERVICE_EXTENSION: &str = "carrack.service";
     /// The context extension that marks the recheck of an open connection, so that it is not counted as a new one.
     pub const RECHECK_EXTENSION: &str = "carrack.again";
+    /// The header in which Envoy forwards the client's certificate chain, and in which an application receives the
+    /// client's identity.
+    pub const CLIENT_CERTIFICATE: &str = "x-forwarded-client-cert";
+    /// The response body for a denied client. It deliberately names no services or intentions.
+    pub const DENIED: &str = "access denied: no intention allows this request\n";
 }
 
 /// Istio's CA service, which Istio proxies call to get certificates.

@@ -15,6 +15,7 @@ mod pattern;
 pub mod permission;
 mod precedence;
 mod request;
+mod request_rules;
 mod source;
 mod store;
 mod verify;
@@ -31,9 +32,11 @@ pub use draft::{
     ClaimDraft, EntryDraft, HeaderDraft, HttpDraft, JwtDraft, JwtProviderDraft, PermissionDraft, SourceDraft,
 };
 pub use entry::{Action, DestinationKey, Effect, Intention, IntentionKey, Party};
+pub use interpretations::normalize_path;
 pub use pattern::{Pattern, PatternError};
 pub use permission::Permission;
 pub use request::Request;
+pub use request_rules::{RequestDenial, RequestRules};
 pub use source::{OWN_FULL_ID, ServiceAccountId, Source};
 pub use store::Intentions;
 pub use verify::{BadIntention, parse_party_param, parse_service_param, parse_source_param};

@@ -5,6 +5,7 @@
 
 pub mod authority_header;
 pub mod callers;
+mod calling_proxy;
 mod catalog_watch;
 mod changes;
 mod connection;
@@ -14,6 +15,7 @@ mod eds;
 mod ext_authz;
 mod identities;
 mod jwt_svids;
+mod proxy_decisions;
 mod registration;
 mod sds;
 mod workload_api;
@@ -101,7 +103,7 @@ impl Socket {
         let connections = ConnectionsServer::new(Connections::new(identities.clone()));
         let discovery = DiscoveryServer::new(Discovery::new(identities.clone()));
         let routes = Routes::new(SpiffeWorkloadApiServer::new(WorkloadApi::new(identities.clone())))
-            .add_service(connections)
+            .add_service(connections.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(discovery.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(secrets.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(endpoints.max_decoding_message_size(REQUEST_BYTES_MAX))

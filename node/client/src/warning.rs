@@ -27,6 +27,7 @@ pub enum WarningCode {
     LiteralPattern,
     SuspiciousAddress,
     StrandedAuthMethod,
+    ProxyRequirement,
     #[serde(other)]
     Other,
 }

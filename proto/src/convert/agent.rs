@@ -117,12 +117,7 @@ pub fn bundle_to_wire(bundle: &BundleUpdate) -> agent::Bundle {
         server_roots: bundle.server_roots.iter().map(der_to_wire).collect(),
         servers: bundle.servers.clone(),
         primary: bundle.primary.to_string(),
-        default_policy: match bundle.default_policy {
-            DefaultPolicy::Intentions(Action::Allow) => agent::DefaultPolicy::IntentionsAllow,
-            DefaultPolicy::Intentions(Action::Deny) => agent::DefaultPolicy::IntentionsDeny,
-            DefaultPolicy::Acl(_) => agent::DefaultPolicy::AclDeny,
-        }
-        .into(),
+        default_policy: default_policy_to_wire(bundle.default_policy).into(),
         revoked_issuers: bundle
             .revoked_issuers
             .all()
@@ -190,11 +185,7 @@ fn leaving_from_wire(leaving: &agent::Leaving) -> Result<(KeyId, Duration), Malf
 
 /// Decodes a trust bundle received from a server.
 pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleUpdate, MalformedMessage> {
-    let default_policy = match bundle.default_policy() {
-        agent::DefaultPolicy::AclDeny => DefaultPolicy::Acl(Action::Deny),
-        agent::DefaultPolicy::IntentionsAllow => DefaultPolicy::Intentions(Action::Allow),
-        agent::DefaultPolicy::IntentionsDeny => DefaultPolicy::Intentions(Action::Deny),
-    };
+    let default_policy = default_policy_from_wire(bundle.default_policy());
 
     Ok(BundleUpdate {
         default_policy,
@@ -328,6 +319,22 @@ pub fn call_response_to_wire(response: &wan::CallResponse) -> agent::CallRespons
 /// Decodes a server's response to a forwarded request.
 pub fn call_response_from_wire(message: &agent::CallResponse) -> Result<wan::CallResponse, MalformedMessage> {
     wan::CallResponse::decode(&*message.response).map_err(|error| malformed_field("answer", error))
+}
+
+pub(super) const fn default_policy_to_wire(policy: DefaultPolicy) -> agent::DefaultPolicy {
+    match policy {
+        DefaultPolicy::Intentions(Action::Allow) => agent::DefaultPolicy::IntentionsAllow,
+        DefaultPolicy::Intentions(Action::Deny) => agent::DefaultPolicy::IntentionsDeny,
+        DefaultPolicy::Acl(_) => agent::DefaultPolicy::AclDeny,
+    }
+}
+
+pub(super) const fn default_policy_from_wire(policy: agent::DefaultPolicy) -> DefaultPolicy {
+    match policy {
+        agent::DefaultPolicy::AclDeny => DefaultPolicy::Acl(Action::Deny),
+        agent::DefaultPolicy::IntentionsAllow => DefaultPolicy::Intentions(Action::Allow),
+        agent::DefaultPolicy::IntentionsDeny => DefaultPolicy::Intentions(Action::Deny),
+    }
 }
 
 /// Encodes intentions for an agent. Descriptions and metadata are omitted, because they do not affect authorization and

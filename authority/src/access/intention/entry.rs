@@ -296,6 +296,11 @@ impl Intention {
         }
     }
 
+    /// Returns whether the intention or any of its permissions has a JWT requirement.
+    pub fn mentions_jwt(&self) -> bool {
+        self.jwt.is_some() || self.permissions().iter().any(|permission| permission.jwt.is_some())
+    }
+
     /// Returns whether the intention matches both `source` and `destination`.
     pub fn applies_to(&self, source: &Source<'_>, destination: &Name) -> bool {
         source.is_matched_by(&self.source) && self.destination.matches_destination(destination)

@@ -1,7 +1,7 @@
 //! The different ways in which HTTP servers interpret the path and host of a request. A rule that covered only one
 //! interpretation could be bypassed.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use super::canonical::{AmbiguousRequest, canonical_path, unescape};
 
@@ -36,6 +36,44 @@ pub(super) fn path_interpretations(path: &str) -> Result<Vec<String>, AmbiguousR
 
     others.remove(&canonical);
     Ok([canonical].into_iter().chain(others).collect())
+}
+
+/// Returns the path that a proxy evaluates and forwards. Like Envoy, it decodes unreserved characters, resolves dot
+/// segments, and then merges slashes. Other escapes stay, because applications distinguish `%2C` from `,`.
+///
+/// A path with an invalid character or escape stays unchanged, and the matcher denies it. Decoding `%%32%65` would
+/// create a new escape.
+pub fn normalize_path(path: &str) -> Cow<'_, str> {
+    let may_change = path.contains('%') || path.contains("/.") || path.contains("//");
+    if !may_change || !path.starts_with('/') || unescape(path).is_err() {
+        return path.into();
+    }
+
+    let mut normalized = String::with_capacity(path.len());
+    for character in resolve_dot_segments(&decode_unreserved(path)).chars() {
+        if character != '/' || !normalized.ends_with('/') {
+            normalized.push(character);
+        }
+    }
+    normalized.into()
+}
+
+/// Decodes the escapes of letters, digits and `-._~` (RFC 3986 section 2.3).
+fn decode_unreserved(path: &str) -> String {
+    let mut parts = path.split('%');
+    let mut decoded = parts.next().unwrap_or_default().to_owned();
+
+    for part in parts {
+        let byte = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        match byte {
+            Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => {
+                decoded.push(char::from(byte));
+                decoded.push_str(&part[2..]);
+            }
+            _ => decoded.extend(["%", part]),
+        }
+    }
+    decoded
 }
 
 fn before_semicolon(text: &str) -> &str {
@@ -99,6 +137,25 @@ mod tests {
     fn path_with_an_invalid_interpretation_is_ambiguous() {
         for path in ["/;/../a", "/a/..;/../b", "/a/..%3Bx/b"] {
             assert!(path_interpretations(path).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_normalized_path_keeps_reserved_escapes_and_is_final() {
+        for (path, expected) in [
+            ("/admin/../public", "/public"),
+            ("//public//admin/", "/public/admin/"),
+            ("/admin//../x", "/admin/x"),
+            ("/a/%2e%2E/%62%2c%20", "/b%2c%20"),
+            ("/../a/.", "/a/"),
+            ("/%25%32%65", "/%252e"),
+            ("/.well-known/é", "/.well-known/é"),
+            ("/a/%%32%65%%32%65/b", "/a/%%32%65%%32%65/b"),
+            ("/a%2F/../b", "/a%2F/../b"),
+            ("*", "*"),
+        ] {
+            assert_eq!(normalize_path(path), expected, "{path}");
+            assert_eq!(normalize_path(expected), expected);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The agent's HTTP API for the workloads on its host. It serves Consul's agent routes from memory, with the same
 //! response formats and checks as a server.
 
-mod authorize;
+pub(crate) mod authorize;
 mod cache;
 pub(crate) mod forwarded_request;
 pub mod forwarding;

@@ -1,16 +1,23 @@
-//! The streams that `carrack proxy` subscribes to. One signals when to reauthorize open connections. The other delivers
-//! the trust bundles and revocations for verifying peers.
+//! The service that `carrack proxy` calls, and its two streams. One signals when to reauthorize open connections. The
+//! other delivers the trust bundles and revocations for verifying peers.
 
 use std::{sync::Arc, time::Duration};
 
 use async_stream::try_stream;
 use bytes::Bytes;
-use carrack_authority::{key::Der, spiffe::Name};
-use carrack_proto::socket::{Change, ChangesRequest, Trust, WatchTrustRequest, connections_server};
+use carrack_authority::key::Der;
+use carrack_proto::socket::{
+    AuthorizeRequest, AuthorizeResponse, Change, ChangesRequest, ReportRequestsRequest, ReportRequestsResponse, Trust,
+    WatchTrustRequest, connections_server,
+};
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
-use super::{identities::Identities, peer_caller};
+use super::{
+    calling_proxy::{CallingProxy, missing_roots},
+    identities::Identities,
+    peer_caller, proxy_decisions,
+};
 use crate::rpcs::{RpcStream, rpcs};
 
 /// How long to wait for a server to send the list of revoked certificates.
@@ -32,16 +39,32 @@ impl connections_server::Connections for Connections {
 
     rpcs! {
         Connections:
+        authorize(AuthorizeRequest) -> AuthorizeResponse;
+        report_requests(ReportRequestsRequest) -> ReportRequestsResponse;
         changes(ChangesRequest) -> RpcStream<Change>;
         watch_trust(WatchTrustRequest) -> RpcStream<Trust>;
     }
 }
 
 impl Connections {
+    async fn authorize(&self, request: Request<AuthorizeRequest>) -> Result<Response<AuthorizeResponse>, Status> {
+        let proxy = CallingProxy::identify(&self.0, peer_caller(&request)?).await?;
+        let decision = proxy_decisions::authorize(&self.0.api_state, &proxy, request.into_inner()).await?;
+        Ok(Response::new(AuthorizeResponse { decision: Some(decision) }))
+    }
+
+    async fn report_requests(
+        &self,
+        request: Request<ReportRequestsRequest>,
+    ) -> Result<Response<ReportRequestsResponse>, Status> {
+        let proxy = CallingProxy::identify(&self.0, peer_caller(&request)?).await?;
+        proxy_decisions::record_requests(&self.0.api_state, &proxy, request.into_inner()).await?;
+        Ok(Response::new(ReportRequestsResponse {}))
+    }
+
     async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<RpcStream<Change>>, Status> {
         let caller = peer_caller(&request)?;
-        let service = Name::parse_service("service", &request.into_inner().service);
-        let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let service = proxy_decisions::parse_service(&request.into_inner().service)?;
 
         let (secret, permissions) = self.0.permissions(&caller).await?;
         if !permissions.authorizer.service_write(&service) {
@@ -95,9 +118,7 @@ async fn current_trust(identities: &Identities) -> Result<Trust, Status> {
     let revoked = state_cache.revoked(Instant::now() + REVOCATIONS_TIMEOUT).await;
     let revoked = revoked.map_err(|error| Status::unavailable(error.to_string()))?;
     let roots = identities.roots().await?;
-    let cached = state_cache.bundle().ok_or_else(|| {
-        Status::unavailable("the agent has not received the roots (CA certificates) from a server yet")
-    })?;
+    let cached = state_cache.bundle().ok_or_else(missing_roots)?;
 
     let own = (roots.trust_domain(), roots.anchors().into_iter().cloned().collect());
     let federated = roots.federated_anchors().map(|(trust_domain, roots)| (trust_domain.to_string(), roots));

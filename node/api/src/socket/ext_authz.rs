@@ -11,25 +11,25 @@ use carrack_authority::{
     spiffe::{Name, TrustDomain},
 };
 use carrack_proto::envoy_auth::{
-    AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, HeaderValue, HeaderValueOption, HttpRequest,
-    HttpStatus, Metadata, OkHttpResponse, RECHECK_EXTENSION, SERVICE_EXTENSION, Status as Verdict, Struct, Value,
-    authorization_server, value::Kind,
+    AttributeContext, CLIENT_CERTIFICATE, CheckRequest, CheckResponse, DENIED, DeniedHttpResponse, HeaderValue,
+    HeaderValueOption, HttpRequest, HttpStatus, Metadata, OkHttpResponse, RECHECK_EXTENSION, SERVICE_EXTENSION,
+    Status as Verdict, Struct, Value, authorization_server, value::Kind,
 };
 use tonic::{Code, Request, Response, Status};
 
-use super::{identities::Identities, peer_caller};
+use super::{
+    calling_proxy::{CallingProxy, missing_roots},
+    identities::Identities,
+    peer_caller,
+};
 use crate::{http::intention::authorize::AuthorizeRequest, rpcs::rpcs};
 
 /// The metadata namespace in which Envoy's JWT filter stores the verified claims, keyed by provider.
 const VERIFIED_JWTS: &str = "envoy.filters.http.jwt_authn";
-/// The header in which Envoy forwards the client's certificate chain.
-const CLIENT_CERTIFICATE: &str = "x-forwarded-client-cert";
 /// The response header after which the configuration of `envoy bootstrap` closes the connection.
 const RECONNECT_HEADER: &str = "x-carrack-reconnect";
 /// Envoy's `HeaderAppendAction` value that overwrites an existing header.
 const OVERWRITE_HEADER: i32 = 2;
-/// The response body for a denied client. It deliberately names no services or intentions.
-const DENIED: &str = "access denied: no intention allows this request\n";
 /// The response body if the client's certificate was rejected before any intention was evaluated.
 const UNTRUSTED: &str = "access denied: the client certificate is not trusted\n";
 
@@ -177,21 +177,13 @@ impl authorization_server::Authorization for Authorization {
 
 impl Authorization {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
-        let caller = peer_caller(&request)?;
+        let proxy = CallingProxy::identify(&self.0, peer_caller(&request)?).await?;
         let attributes = request.into_inner().attributes.unwrap_or_default();
-        let api_state = &self.0.api_state;
-        if let Some(reason) = api_state.state_cache.stale_reason().or_else(|| api_state.staleness_error()) {
-            return Err(Status::unavailable(reason));
-        }
 
-        let (secret, permissions) = self.0.permissions(&caller).await?;
+        let api_state = &self.0.api_state;
         let own_domain = &api_state.identity.trust_domain;
-        let target = target(&attributes, permissions.authorizer.services(), own_domain)?;
-        if !permissions.authorizer.service_write(&target) {
-            return Err(Status::permission_denied(format!(
-                "the calling program ({caller}) is not authorized to act as the service {target}"
-            )));
-        }
+        let target = target(&attributes, proxy.permissions.authorizer.services(), own_domain)?;
+        proxy.require_service(&target)?;
 
         let peer = attributes.source.unwrap_or_default();
         let client = match ClientId::parse(&peer.principal, own_domain) {
@@ -218,19 +210,8 @@ impl Authorization {
             L7Request::new(&http.method, &http.path, headers, verified_claims(attributes.metadata_context.as_ref()))
         });
 
-        let data = api_state.authorization_data(&query, Some(secret)).await;
-        let data = data.map_err(|error| Status::unavailable(error.to_string()))?;
-        // The wait above can be slow, so check that the token has not expired or been deleted in the meantime.
-        if api_state.state_cache.token_by_accessor(permissions.accessor).is_none() {
-            return Err(Status::unavailable(
-                "the calling program's token has just expired or been deleted; retry the request",
-            ));
-        }
-
-        let decision = api_state.decide(&query, &data, l7_request.as_ref());
-        let decision = decision.ok_or_else(|| {
-            Status::unavailable("the agent has not received the roots (CA certificates) from a server yet")
-        })?;
+        let data = proxy.authorization_data(&query.target).await?;
+        let decision = api_state.decide(&query, &data, l7_request.as_ref()).ok_or_else(missing_roots)?;
         if !attributes.context_extensions.contains_key(RECHECK_EXTENSION) {
             api_state.record_traffic(&query, &decision);
         }

@@ -49,8 +49,10 @@ impl Traffic {
         }
     }
 
-    /// Merges in counts that another node has recorded.
-    pub fn add(&self, other: TrafficObservation) {
+    /// Merges in counts that another node or a proxy has recorded.
+    pub fn add(&self, mut other: TrafficObservation) {
+        other.decider.truncate(truncate_decider(&other.decider).len());
+
         let mut flows = self.flows.lock();
         match flows.get_mut(&(other.destination.clone(), other.source.clone())) {
             Some(flow) => {

@@ -2,6 +2,7 @@
 //! that was pasted by mistake.
 
 pub mod entries;
+pub mod warnings;
 mod weakly_typed;
 
 use std::collections::BTreeMap;

@@ -6,9 +6,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::response::Response;
 use carrack_agent::state_cache::CacheLookupError;
 use carrack_authority::{
-    access::intention::{AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, authorize},
+    access::intention::{
+        AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, RequestRules, authorize,
+    },
     id::{Revision, Serial},
     revocation::Revocation,
+    spiffe::Name,
     time::Timestamp,
 };
 use carrack_base::json_body;
@@ -34,17 +37,17 @@ impl AgentApiState {
     /// `secret` is the secret of a token that may read the intentions.
     pub(crate) async fn authorization_data(
         &self,
-        query: &AuthorizeRequest,
+        target: &Name,
         secret: Option<Uuid>,
     ) -> Result<AuthorizationData, CacheLookupError> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
-        let intentions = self.state_cache.intentions(&query.target, secret, deadline).await?;
+        let intentions = self.state_cache.intentions(target, secret, deadline).await?;
         Ok(AuthorizationData { intentions, revoked: self.state_cache.revoked(deadline).await? })
     }
 
     /// Records the client, the target and the decision in the metrics and in the traffic report.
     pub(crate) fn record_traffic(&self, query: &AuthorizeRequest, decision: &AuthorizationResult) {
-        self.metrics.count_flow(&query.client, &query.target, decision.is_allowed);
+        self.metrics.count_flow(&query.client, &query.target, decision.is_allowed, 1);
         if let Some(client) = query.client.to_spiffe_id() {
             self.traffic.record(&client, &query.target, decision);
         }
@@ -52,6 +55,29 @@ impl AgentApiState {
 
     /// Authorizes the connection, and counts the decision. Returns `None` if no server has sent the bundle yet.
     pub(crate) fn decide(
+        &self,
+        query: &AuthorizeRequest,
+        data: &AuthorizationData,
+        request: Option<&Request>,
+    ) -> Option<AuthorizationResult> {
+        let decision = self.evaluate(query, data, request)?;
+        self.metrics.count_decisions(decision.is_allowed, decision.basis, 1);
+        Some(decision)
+    }
+
+    /// Returns the rules that decide a client's requests, or `None` if no intention matches.
+    pub(crate) fn request_rules(
+        &self,
+        client: &ClientId,
+        target: &Name,
+        data: &AuthorizationData,
+    ) -> Option<RequestRules> {
+        let default = self.state_cache.bundle()?.update.default_policy;
+        RequestRules::new(data.intentions.matching(&client.source()?), client, target, default)
+    }
+
+    /// Like [`Self::decide`], but counts nothing.
+    pub(crate) fn evaluate(
         &self,
         query: &AuthorizeRequest,
         data: &AuthorizationData,
@@ -98,9 +124,7 @@ impl AgentApiState {
         };
 
         let intentions = query.client.source().into_iter().flat_map(|source| data.intentions.matching(&source));
-        let decision = authorize(intentions, &query.connection(request), &context);
-        self.metrics.count_decision(decision.is_allowed, decision.basis);
-        Some(decision)
+        Some(authorize(intentions, &query.connection(request), &context))
     }
 }
 
@@ -111,7 +135,7 @@ pub(super) async fn handle(request: AgentRequestContext) -> Result<Response, Htt
     request.require(&query.required_permissions()).await?;
 
     let secret = request.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
-    let data = request.api_state.authorization_data(&query, secret).await.map_err(map_lookup_error)?;
+    let data = request.api_state.authorization_data(&query.target, secret).await.map_err(map_lookup_error)?;
     // Check again after the wait: the agent may have been suspended, or the token may have been deleted.
     request.require(&query.required_permissions()).await?;
 

@@ -49,8 +49,18 @@ impl AuthorizeRequest {
     ) -> Result<Self, HttpError> {
         let certificate = chain.map(client_certificate).transpose()?;
         let certificate = certificate.map(|presented| PresentedCertificate { is_whole_chain, ..presented });
+        Ok(Self::with_certificate(target, client, certificate))
+    }
+
+    /// Creates a request from the client's whole chain. Returns `None` unless it starts with a certificate.
+    pub(crate) fn for_chain(target: Name, client: ClientId, chain: Vec<Der>) -> Option<Self> {
+        let certificate = PresentedCertificate { is_whole_chain: true, ..presented_certificate(chain)? };
+        Some(Self::with_certificate(target, client, Some(certificate)))
+    }
+
+    fn with_certificate(target: Name, client: ClientId, certificate: Option<PresentedCertificate>) -> Self {
         let serial = certificate.as_ref().map(|presented| presented.facts.serial);
-        Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
+        Self { destination: Party::Service(target.clone()), target, client, serial, certificate }
     }
 
     /// Validates the request body. The target belongs to `namespace` unless the body names another one.
@@ -224,7 +234,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
     query.check_client_path(|partner| !rows.is_empty() || state.federation().federated_bundle(partner).is_some())?;
 
     let decision = decide(rows.iter().map(|row| &***row), &query.connection(None), &context);
-    request.api_state.context.metrics.count_decision(decision.is_allowed, decision.basis);
+    request.api_state.context.metrics.count_decisions(decision.is_allowed, decision.basis, 1);
     Ok(request.json(&AuthorizeResponse::from(decision))?.with_freshness(view.freshness))
 }
 

@@ -10,8 +10,7 @@ use carrack_base::json_body;
 use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};
 use carrack_server::service::{
     ServiceError,
-    intention::{entries::config_entry, parse_entry},
-    pattern_warnings,
+    intention::{entries::config_entry, parse_entry, warnings},
 };
 use serde_json::Value;
 
@@ -82,7 +81,7 @@ pub(crate) async fn apply(request: RequestContext) -> Reply<bool> {
     }
 
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));
-    let warnings = pattern_warnings::for_intentions(&rows);
+    let warnings = warnings::for_write(&rows);
     let command = Command::PutServiceIntentions { expected, destination, intentions: rows };
     let is_written = propose_cas(&request, command, expected).await?;
     request.json(&is_written)?.with_warnings(&warnings)

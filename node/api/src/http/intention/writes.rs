@@ -1,6 +1,8 @@
 //! Handlers that write individual intentions. In a secondary datacenter they return `Rejection::InSecondary`, which
 //! makes the dispatcher forward the request to the primary.
 
+use std::slice;
+
 use carrack_authority::{
     Command, Rejection, State,
     access::intention::{Intention, Party},
@@ -8,8 +10,8 @@ use carrack_authority::{
 };
 use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
 use carrack_server::service::{
-    intention::{IntentionDraft, entries::entry_meta},
-    pattern_warnings, random_uuid,
+    intention::{IntentionDraft, entries::entry_meta, warnings},
+    random_uuid,
 };
 
 use super::reads::{id, source_and_destination};
@@ -49,7 +51,7 @@ pub(crate) async fn put_exact(request: RequestContext, body: IntentionRequest) -
         return Err(HttpError::BadRequest(text.into()));
     }
 
-    let warnings = pattern_warnings::for_intentions([&verified]);
+    let warnings = warnings::for_write(slice::from_ref(&verified));
     let expected = former.map_or_else(Revision::default, |former| former.modified);
     put(&request, expected, Intention { meta, legacy_id, destination, ..verified }).await?;
     request.respond_true()?.with_warnings(&warnings)
@@ -81,7 +83,7 @@ pub(crate) async fn create(request: RequestContext, body: IntentionRequest) -> R
 
     let source = verified.source.clone();
     let destination = verified.destination.clone();
-    let warnings = pattern_warnings::for_intentions([&verified]);
+    let warnings = warnings::for_write(slice::from_ref(&verified));
     put(&request, Revision::default(), verified).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
         error => error,
@@ -104,7 +106,7 @@ pub(crate) async fn update(request: RequestContext, body: IntentionRequest) -> R
 
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
-    let warnings = pattern_warnings::for_intentions([&verified]);
+    let warnings = warnings::for_write(slice::from_ref(&verified));
     put(&request, former.modified, verified).await?;
     request.json(&IntentionIdResponse { id: id.to_string() })?.with_warnings(&warnings)
 }

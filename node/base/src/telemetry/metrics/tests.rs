@@ -150,9 +150,9 @@ fn fill(metrics: &Metrics) {
         not_after: Timestamp::EPOCH,
     }]);
 
-    metrics.count_decision(true, DecisionBasis::TrustDomain);
+    metrics.count_decisions(true, DecisionBasis::TrustDomain, 1);
     let client = ClientId::Local("spiffe://td/ns/default/dc/dc1/svc/api".parse().unwrap());
-    metrics.count_flow(&client, &Name::parse("service", "web").unwrap(), true);
+    metrics.count_flow(&client, &Name::parse("service", "web").unwrap(), true, 1);
     metrics.connections(Port::Http).set(0);
     metrics.set_agent_status(&AgentReading {
         server: 0,

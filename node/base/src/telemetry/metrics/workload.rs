@@ -208,15 +208,15 @@ impl super::Metrics {
         self.host.evictions.get_or_create(&EvictionLabels { reason }).inc();
     }
 
-    /// Counts an authorization decision for a connection.
-    pub fn count_decision(&self, is_allowed: bool, basis: DecisionBasis) {
+    /// Counts authorization decisions for connections or requests.
+    pub fn count_decisions(&self, is_allowed: bool, basis: DecisionBasis, count: u64) {
         let verdict = if is_allowed { Verdict::Allowed } else { Verdict::Denied };
-        self.host.decisions.get_or_create(&DecisionLabels { verdict, ground: basis.as_str() }).inc();
+        self.host.decisions.get_or_create(&DecisionLabels { verdict, ground: basis.as_str() }).inc_by(count);
     }
 
-    /// Counts an agent's authorization decision by client and service. Pairs beyond `FLOWS_MAX` share the time series
+    /// Counts an agent's authorization decisions by client and service. Pairs beyond `FLOWS_MAX` share the time series
     /// `other`.
-    pub fn count_flow(&self, client: &ClientId, target: &Name, is_allowed: bool) {
+    pub fn count_flow(&self, client: &ClientId, target: &Name, is_allowed: bool, count: u64) {
         let pair = (client.to_string(), target.to_string());
         let is_known = {
             let mut known = self.agent.known_flows.lock();
@@ -225,7 +225,7 @@ impl super::Metrics {
 
         let (source, destination) = if is_known { pair } else { ("other".into(), "other".into()) };
         let verdict = if is_allowed { Verdict::Allowed } else { Verdict::Denied };
-        self.agent.flows.get_or_create(&FlowLabels { source, destination, verdict }).inc();
+        self.agent.flows.get_or_create(&FlowLabels { source, destination, verdict }).inc_by(count);
     }
 
     /// Sets the size of the leaf cache and the time of its next renewal.
