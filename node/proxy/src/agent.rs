@@ -1,6 +1,8 @@
 //! The proxy's client for the local agent. It watches the proxy's certificate and requests authorization decisions.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+mod authorization;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_authority::{
     key::Der,
@@ -12,7 +14,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
-    grpc_client::{call_with_timeout, connect, failure_reason},
+    grpc_client::{connect, failure_reason},
     keys::{
         aws_lc::AwsLcKeyFactory,
         secret::{KeyFactory, SecretKey},
@@ -20,18 +22,10 @@ use carrack_base::{
     },
     local_sockets::LocalSockets,
     log,
-    tls::{
-        clock::TlsClock,
-        mesh::{MeshPeer, MeshTls},
-    },
+    tls::{clock::TlsClock, mesh::MeshTls},
 };
-use carrack_client::url::encode_path_segment;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
-    envoy_auth::{
-        AttributeContext, CheckRequest, Peer, RECHECK_EXTENSION, SERVICE_EXTENSION,
-        authorization_client::AuthorizationClient,
-    },
     socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
     workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
 };
@@ -40,12 +34,11 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 
+pub(crate) use self::authorization::{Destination, Verdict};
 use crate::ProxyPorts;
 
 /// Delay before retrying a failed request to the agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.
-const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The agent's socket.
 #[derive(Clone)]
@@ -90,12 +83,6 @@ pub(super) struct AgentClient {
     channel: watch::Sender<Option<Channel>>,
     /// The last error from the agent or from connecting to it.
     last_error: Mutex<String>,
-}
-
-/// The agent's authorization decision for a client.
-pub(super) struct Verdict {
-    pub(super) is_allowed: bool,
-    pub(super) reason: String,
 }
 
 impl AgentClient {
@@ -241,35 +228,10 @@ impl AgentClient {
         Ok(())
     }
 
-    /// Requests a decision on whether a client may connect to the service. `is_open` marks the recheck of an open
-    /// connection.
-    pub(super) async fn authorize(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
-        let certificate = encode_path_segment(&encode_certificates(&peer.chain));
-        self.check(service, Some(Peer { principal: peer.id.to_string(), certificate }), is_open).await
-    }
-
-    /// Checks that the agent can make decisions. It denies a request without a client, but only after it has checked
-    /// its own state and the proxy's permissions. That denial appears in no metric or traffic report.
-    pub(super) async fn probe_authorization(&self, service: &Name) -> io::Result<()> {
-        self.check(service, None, true).await.map(drop).map_err(|status| io::Error::other(failure_reason(&status)))
-    }
-
-    async fn check(&self, service: &Name, source: Option<Peer>, is_recheck: bool) -> Result<Verdict, Status> {
+    /// Returns the connection to the agent, without waiting for one.
+    fn current_channel(&self) -> Result<Channel, Status> {
         let unreachable = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error.lock()));
-        let channel = self.channel.borrow().clone().ok_or_else(unreachable)?;
-
-        let mut attributes = AttributeContext { source, ..AttributeContext::default() };
-        attributes.context_extensions.insert(SERVICE_EXTENSION.to_owned(), service.to_string());
-        if is_recheck {
-            attributes.context_extensions.insert(RECHECK_EXTENSION.to_owned(), String::new());
-        }
-
-        let request = CheckRequest { attributes: Some(attributes) };
-        let mut client = AuthorizationClient::new(channel);
-        let response = call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.check(request)).await?;
-
-        let status = response.status.unwrap_or_default();
-        Ok(Verdict { is_allowed: status.code == 0, reason: status.message })
+        self.channel.borrow().clone().ok_or_else(unreachable)
     }
 
     /// Opens a stream that signals when open connections must be authorized again.

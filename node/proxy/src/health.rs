@@ -3,7 +3,10 @@
 
 mod check;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use axum::{Router, http::StatusCode, routing::get};
 use carrack_authority::time::Timestamp;
@@ -53,6 +56,8 @@ pub(super) struct Health {
     /// The two checks run only for an inbound listener.
     has_inbound_listener: bool,
     registrar: Option<Arc<Registrar>>,
+    /// Whether the registration reports a critical check.
+    is_critical: AtomicBool,
     pub(super) authorization: HealthCheck,
     pub(super) application: HealthCheck,
 }
@@ -64,6 +69,7 @@ impl Health {
             phase: watch::Sender::new(Phase::Starting),
             has_inbound_listener,
             registrar,
+            is_critical: AtomicBool::new(false),
             authorization: HealthCheck::new("the agent", Schedule::Always),
             // Some applications log a connection without a request as an error, or block its source.
             application: HealthCheck::new("the application", Schedule::WhileDown),
@@ -72,6 +78,25 @@ impl Health {
 
     pub(super) fn set_phase(&self, phase: Phase) {
         self.phase.send_replace(phase);
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        *self.phase.borrow() == Phase::Draining
+    }
+
+    pub(super) async fn wait_until_draining(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.phase.subscribe().wait_for(|phase| *phase == Phase::Draining).await;
+    }
+
+    pub(super) fn set_critical(&self, is_critical: bool) {
+        self.is_critical.store(is_critical, Relaxed);
+    }
+
+    /// Returns whether new connections go to other instances, so that keep-alive clients should reconnect.
+    pub(super) fn is_out_of_service(&self) -> bool {
+        let is_withdrawn = self.registrar.as_ref().is_some_and(|registrar| registrar.is_withdrawn());
+        self.is_draining() || is_withdrawn || self.is_critical.load(Relaxed) || self.application.is_known_down()
     }
 
     /// Checks that the proxy can serve a client. Waits for the next probe of a dependency that is down.
@@ -110,7 +135,7 @@ impl Health {
 
     async fn check_serving(&self) -> Result<(), Unavailable> {
         self.check_started()?;
-        if *self.phase.borrow() == Phase::Draining {
+        if self.is_draining() {
             return Err(Unavailable::Draining);
         }
 

@@ -5,7 +5,8 @@
 //! Start at [`Proxy::start`]. `inbound` accepts mTLS connections for the local program, and `upstream` opens them on
 //! its behalf. Both select an address with `endpoints` and copy bytes with `relay`. `agent` and `trust` watch the agent
 //! for the proxy's leaf, the trust bundles and the revocations. `discovery` has the clients for the service catalog,
-//! and `registration` reports the health of the local program to it.
+//! and `registration` reports the health of the local program to it. On a port that is declared as HTTP, `http` replaces
+//! the inbound relay, and authorizes each request.
 //!
 //! The [`gateway`] uses the same relay to forward TLS connections by SNI, without terminating them.
 
@@ -16,6 +17,7 @@ mod discovery;
 mod endpoints;
 pub mod gateway;
 mod health;
+mod http;
 mod inbound;
 mod metered;
 mod metrics;
@@ -51,6 +53,7 @@ use self::{
     application::Application,
     discovery::{Registrar, watch_pod},
     health::{Health, Phase},
+    http::{HttpPort, RequestReport},
     inbound::Inbound,
     metrics::ProxyMetrics,
     registration::{ApplicationCheck, PodHealth, RegisteredListener, SidecarRegistration},
@@ -59,6 +62,7 @@ use self::{
 pub use self::{
     discovery::{DeregisterError, RegistrationSelector, deregister},
     endpoints::GATEWAY_HANDSHAKES_MAX,
+    http::HttpOptions,
     options::{
         ParseUpstreamError, REMOTES_MAX, RemoteGroup, Remotes, SniRequired, Upstream, UpstreamError, UpstreamTarget,
     },
@@ -68,7 +72,7 @@ pub use self::{
     },
 };
 
-/// Maximum number of connections per listener. Each takes two file descriptors and about 200 KiB.
+/// Maximum number of connections per listener. Each takes two file descriptors, and about 200 KiB while it is busy.
 const CONNECTIONS_MAX: usize = 4096;
 
 /// The configuration of a proxy.
@@ -83,6 +87,7 @@ pub struct ProxyOptions {
     pub inbound: Option<(SocketAddr, String)>,
     /// The addresses of the proxy's pod, on which it tries the local program's port first.
     pub pod_addresses: Vec<IpAddr>,
+    pub http: HttpOptions,
     /// Registers the inbound listener in the catalog.
     pub registration: Option<RegistrationOptions>,
     /// The services that local programs reach through the proxy.
@@ -129,6 +134,8 @@ pub struct Proxy {
     metrics: Arc<ProxyMetrics>,
     health: Arc<Health>,
     connections: ConnectionTracker,
+    /// `None` unless the inbound listener serves HTTP.
+    request_report: Option<Arc<RequestReport>>,
     registrar: Option<Arc<Registrar>>,
     /// Stopping this task deregisters the proxy.
     registration_task: JoinSet<()>,
@@ -157,6 +164,7 @@ impl Proxy {
             metrics: Arc::default(),
             health,
             connections: ConnectionTracker::default(),
+            request_report: None,
             registrar,
             registration_task: JoinSet::new(),
             inbound_tasks: JoinSet::new(),
@@ -197,6 +205,10 @@ impl Proxy {
 
             self.connections.drain(timeout.saturating_sub(waited)).await;
             self.tasks.shutdown().await;
+
+            if let Some(report) = &self.request_report {
+                report.send_before_exit().await;
+            }
         })
     }
 
@@ -235,11 +247,13 @@ impl Proxy {
                 RegisteredListener::wrap(listener, address, self.network.clone(), registrar.registered_address());
         }
 
+        let http = self.options.http.declared_port(&to).map(|port| self.start_http(service, port));
         let inbound = Inbound::new(
             self.agent.clone(),
             service.clone(),
             Application::new(self.network.clone(), &to, &self.options.pod_addresses),
             to,
+            http,
             self.metrics.clone(),
             self.health.clone(),
         );
@@ -248,6 +262,20 @@ impl Proxy {
         self.tasks.spawn(inbound.clone().run_health_checks());
         self.inbound_tasks.spawn(inbound.accept(listener, self.connections.clone()));
         Ok(())
+    }
+
+    fn start_http(&mut self, service: &Name, port: u16) -> Arc<HttpPort> {
+        let report = Arc::new(RequestReport::new(self.agent.clone(), service.clone()));
+        self.tasks.spawn(report.clone().run());
+        self.request_report = Some(report.clone());
+
+        Arc::new(HttpPort {
+            port,
+            connection_age: self.options.http.connection_age,
+            health: self.health.clone(),
+            metrics: self.metrics.clone(),
+            report,
+        })
     }
 
     async fn start_upstreams(&mut self, identity: &ProxyIdentity) -> Result<(), ProxyError> {

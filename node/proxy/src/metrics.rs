@@ -1,5 +1,7 @@
 //! The proxy's metrics, labelled by peer.
 
+mod requests;
+
 use std::collections::BTreeSet;
 
 use axum::{
@@ -15,6 +17,8 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
+
+pub(crate) use self::requests::{RequestLabels, RequestMetrics, RequestOutcome};
 
 /// Maximum number of distinct peer labels. A service has fewer real clients, but any holder of a leaf in the trust
 /// domain can connect.
@@ -76,6 +80,7 @@ pub(super) struct ProxyMetrics {
     bytes: Family<PeerLabels, Counter>,
     peers: LabelValues<PEERS_MAX>,
     datacenter_names: LabelValues<DATACENTER_LABELS_MAX>,
+    pub(crate) requests: RequestMetrics,
 }
 
 /// The first `MAX` distinct values of a label.
@@ -150,6 +155,7 @@ impl ProxyMetrics {
         registry.register("bytes", "Bytes sent and received, by peer", self.bytes.clone());
         let help = "Connections to upstreams that name datacenters, by the datacenter that was reached";
         registry.register("datacenter_connections", help, self.datacenters.clone());
+        self.requests.register(&mut registry);
         encode_registry(&registry)
     }
 }

@@ -85,6 +85,7 @@ impl SidecarRegistration {
         let mut is_starting = true;
 
         loop {
+            self.health.set_critical(reported.status == CheckStatus::Critical);
             is_starting &= reported.status == CheckStatus::Critical && started_at.elapsed() < STARTUP_PERIOD_MAX;
             self.wait_for_next_check(if is_starting { STARTUP_CHECK_INTERVAL } else { CHECK_INTERVAL }).await;
             let result = self.run_check().await;

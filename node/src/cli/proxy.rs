@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     io::Write,
     net::{IpAddr, SocketAddr},
-    num::NonZeroU8,
+    num::{NonZeroU8, NonZeroU16},
     sync::Arc,
     time::Duration,
 };
@@ -16,8 +16,8 @@ use std::{
 use carrack_authority::{spiffe::Name, text::duration};
 use carrack_base::{local_sockets::UnixSockets, telemetry::hardening::harden_process};
 use carrack_proxy::{
-    CheckUrl, DeregisterError, FollowPod, ProxyOptions, RegistrationOptions, RegistrationSelector, Remotes,
-    UpstreamTarget,
+    CheckUrl, DeregisterError, FollowPod, HttpOptions, ProxyOptions, RegistrationOptions, RegistrationSelector,
+    Remotes, UpstreamTarget,
 };
 use clap::Args;
 use serde_json::json;
@@ -44,6 +44,14 @@ pub struct ProxyArgs {
     /// client; may be repeated
     #[arg(long = "pod-address", value_name = "IP", env = "CARRACK_POD_ADDRESSES", value_delimiter = ',')]
     pub pod_addresses: Vec<IpAddr>,
+    /// Port of the application that serves HTTP/1, HTTP/2 or gRPC without TLS. The proxy then authorizes and counts each
+    /// request; may be repeated
+    #[arg(long = "http-port", value_name = "PORT", requires = "to")]
+    pub http_ports: Vec<NonZeroU16>,
+    /// Close HTTP connections gracefully at about this age, so that clients leave an instance in maintenance and reach
+    /// new ones; 0s is unlimited
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::parse, requires = "http_ports")]
+    pub http_connection_age: Duration,
     /// Register the service in the catalog while the proxy runs, so that other proxies find it by name
     #[arg(long)]
     pub register: bool,
@@ -90,6 +98,7 @@ impl ProxyArgs {
 
         let options = self.options(selection, environment)?;
         self.mesh.print_warnings(environment, output);
+        warn_about_undeclared_port(&options, output);
         if let Some(service) = &options.service {
             self.mesh.hint_at_bare_upstreams(service, selection, output);
         }
@@ -160,10 +169,25 @@ impl ProxyArgs {
             namespace: selection.non_default().cloned(),
             inbound,
             pod_addresses: self.pod_addresses.clone(),
+            http: HttpOptions {
+                ports: self.http_ports.iter().map(|port| port.get()).collect(),
+                connection_age: self.http_connection_age,
+            },
             registration,
             upstreams: self.mesh.resolve_upstreams(selection)?,
             socket: self.mesh.socket(environment)?,
         })
+    }
+}
+
+fn warn_about_undeclared_port(options: &ProxyOptions, output: &mut Output<'_>) {
+    let Some((_, to)) = &options.inbound else { return };
+
+    if !options.http.ports.is_empty() && options.http.declared_port(to).is_none() {
+        output.warning(&format!(
+            "no --http-port is the port of --to {to}, so the proxy parses no HTTP; HTTP rules deny every connection, \
+             and the application must not trust x-forwarded-client-cert"
+        ));
     }
 }
 
@@ -186,7 +210,8 @@ fn announce_proxy(
 ) -> std::io::Result<()> {
     writeln!(output, "proxy of {}", name_format.format(service.as_str()))?;
     if let Some((listen, to)) = &options.inbound {
-        writeln!(output, "{listen} => {to}")?;
+        let protocol = if options.http.declared_port(to).is_some() { " (HTTP)" } else { "" };
+        writeln!(output, "{listen} => {to}{protocol}")?;
     }
 
     for upstream in &options.upstreams {

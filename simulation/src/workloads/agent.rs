@@ -51,6 +51,10 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
         tokio::task::spawn_local(crls::run(worker("CRLs")));
     }
 
+    // The proxies of an HTTP run are on the operator's host, because they must outlive their agent.
+    if shared.scenario.has_http {
+        return;
+    }
     if shared.scenario.has_discovery {
         return discovery::registrations::run(worker("registrations")).await;
     }

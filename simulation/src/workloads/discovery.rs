@@ -16,7 +16,7 @@ use std::{
 
 use carrack_authority::spiffe::Name;
 use carrack_base::network::relay::RelayNetwork;
-use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, Upstream};
+use carrack_proxy::{HttpOptions, Proxy, ProxyOptions, ProxyPorts, Upstream};
 use tokio::task::spawn_local;
 
 use super::{OPERATOR, agent::programs::FIRST_USER};
@@ -123,6 +123,7 @@ fn outbound_options(service: &Service, upstreams: Vec<Upstream>) -> ProxyOptions
         namespace: None,
         inbound: None,
         pod_addresses: Vec::new(),
+        http: HttpOptions::default(),
         registration: None,
         upstreams,
         socket: SOCKET.into(),

@@ -7,7 +7,7 @@ use carrack_agent::server_connection::ServerLink;
 use carrack_authority::spiffe::Name;
 use carrack_base::{config::agent::SocketSettings, network::relay::RelayNetwork};
 use carrack_proto::agent::{Caller, PodCaller, agents_client::AgentsClient};
-use carrack_proxy::{FollowPod, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
+use carrack_proxy::{FollowPod, HttpOptions, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
 use carrack_startup::Agent;
 use tokio::time::{sleep, timeout};
 
@@ -76,6 +76,7 @@ async fn run_proxy(shared: &RunContext, host: &AgentHost) {
             namespace: None,
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), format!("127.0.0.1:{APPLICATION_PORT}"))),
             pod_addresses: vec![address],
+            http: HttpOptions::default(),
             registration: Some(registration.clone()),
             upstreams: Vec::new(),
             socket: SOCKET.into(),

@@ -3,6 +3,7 @@
 
 mod draining;
 mod health;
+mod http;
 mod instance;
 mod partners;
 mod resets;

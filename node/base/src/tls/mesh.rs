@@ -15,9 +15,10 @@ use futures::future::BoxFuture;
 use rustls::{
     AlertDescription, ClientConfig, ServerConfig,
     pki_types::{CertificateDer, ServerName},
+    server::{Acceptor, ClientHello},
 };
 use tokio::{sync::watch, time::timeout};
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, TlsStream};
 
 use self::trust::MeshTrust;
 pub use self::trust::{MeshPeer, TrustUpdate};
@@ -35,6 +36,9 @@ use crate::{
     keys::server_keys::ServerCredential,
     network::relay::{BoxedRelayStream, RelayStream, TransportState},
 };
+
+/// The ALPN names in order of preference. The application may not support HTTP/2, and gRPC clients offer only `h2`.
+const HTTP_PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"h2"];
 
 /// The identity that the peer must present.
 #[derive(Clone, Debug)]
@@ -83,6 +87,10 @@ impl AdmissionRule for MeshVerifier {
         trust.verify(&peer, now).map_err(leaf_refusal)?;
         self.expected.as_ref().map_or(Ok(()), |expected| expected.check(&peer.id, &trust)).map_err(leaf_refusal)
     }
+}
+
+fn offers_http(hello: &ClientHello<'_>) -> bool {
+    hello.alpn().into_iter().flatten().any(|protocol| HTTP_PROTOCOLS.contains(&protocol))
 }
 
 fn leaf_refusal(reason: impl Display) -> PeerRefusal {
@@ -137,6 +145,8 @@ pub struct MeshTls {
     trust: watch::Sender<MeshTrust>,
     clock: TlsClock,
     server_config: Arc<ServerConfig>,
+    /// The same configuration with [`HTTP_PROTOCOLS`].
+    http_server_config: Arc<ServerConfig>,
 }
 
 /// Opens mTLS connections to one upstream service.
@@ -159,7 +169,16 @@ impl MeshTls {
         // Disable ALPN, because the client and the service choose the application protocol, not the proxy.
         server_config.alpn_protocols.clear();
 
-        Self { identity, trust, clock, server_config: Arc::new(server_config) }
+        let mut http_server_config = server_config.clone();
+        http_server_config.alpn_protocols = HTTP_PROTOCOLS.map(<[u8]>::to_vec).into();
+
+        Self {
+            identity,
+            trust,
+            clock,
+            server_config: server_config.into(),
+            http_server_config: http_server_config.into(),
+        }
     }
 
     /// Sets the certificate for later handshakes, and the trust domain that it belongs to.
@@ -178,6 +197,20 @@ impl MeshTls {
     pub async fn accept(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let generation = self.trust.borrow().generation();
         establish(TlsAcceptor::from(self.server_config.clone()).accept(stream), Usage::Client, generation).await
+    }
+
+    /// Like [`Self::accept`], but selects a version of HTTP if the client offers one with ALPN.
+    pub async fn accept_http(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
+        let generation = self.trust.borrow().generation();
+        let handshake = async {
+            let started = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+
+            // rustls would reject a client that offers only other protocols, as Istio's sidecars do.
+            let config =
+                if offers_http(&started.client_hello()) { &self.http_server_config } else { &self.server_config };
+            started.into_stream(config.clone()).await
+        };
+        establish(handshake, Usage::Client, generation).await
     }
 
     /// Creates a dialer that accepts only `expected`. The SNI selects a gateway's route, and is not verified.

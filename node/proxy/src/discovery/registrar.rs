@@ -79,6 +79,10 @@ impl Registrar {
         Err(progress.last_error.clone().map_or(Unregistered::Pending, Unregistered::Failed))
     }
 
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.progress.borrow().withdrawn_at.is_some()
+    }
+
     /// Returns how long the listener stays open after deregistering. At least half of the drain timeout remains for the
     /// last connections.
     pub(crate) fn deregistration_delay(&self, drain_timeout: Duration) -> Duration {

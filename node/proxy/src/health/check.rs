@@ -25,6 +25,8 @@ pub(super) enum Schedule {
 #[derive(Clone, Copy, Default)]
 struct State {
     is_down: bool,
+    /// The time at which `is_down` last changed.
+    changed_at: Option<Instant>,
     probes_started: u64,
     probes_finished: u64,
     last_probe: Option<Instant>,
@@ -85,13 +87,19 @@ impl HealthCheck {
         self.state().is_down
     }
 
+    /// Returns whether every probe has failed for at least `duration`.
+    pub(crate) fn has_been_down_for(&self, duration: Duration) -> bool {
+        let state = self.state();
+        state.is_down && state.changed_at.is_some_and(|time| time.elapsed() >= duration)
+    }
+
     /// Like [`Self::is_up`], but also probes a dependency that is up and has not been probed recently.
     pub(super) async fn is_confirmed_up(&self) -> bool {
         let is_recent = self.state().last_probe.is_some_and(|time| time.elapsed() < PROBE_INTERVAL);
         if is_recent { self.is_up().await } else { self.next_probe_succeeds().await }
     }
 
-    async fn next_probe_succeeds(&self) -> bool {
+    pub(crate) async fn next_probe_succeeds(&self) -> bool {
         // A probe that is already running may have started before the dependency recovered.
         let earlier_probes = self.state().probes_started;
         self.request_probe();
@@ -111,7 +119,14 @@ impl HealthCheck {
 
     fn record(&self, error: Option<&io::Error>) {
         let is_down = error.is_some();
-        if !self.state.send_if_modified(|state| std::mem::replace(&mut state.is_down, is_down) != is_down) {
+        let has_changed = self.state.send_if_modified(|state| {
+            if state.is_down == is_down {
+                return false;
+            }
+            *state = State { is_down, changed_at: Some(Instant::now()), ..*state };
+            true
+        });
+        if !has_changed {
             return;
         }
 

@@ -12,7 +12,7 @@ use carrack_client::{
     acl::BindingRuleRequest,
     endpoints::{CREATE_BINDING_RULE, DELETE_BINDING_RULE},
 };
-use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
+use carrack_proxy::{HttpOptions, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
 use carrack_server::service::login::unix::UNIX;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -109,6 +109,7 @@ fn proxy_options(socket: &Path, service: &str) -> ProxyOptions {
         namespace: None,
         inbound: None,
         pod_addresses: Vec::new(),
+        http: HttpOptions::default(),
         registration: None,
         upstreams: Vec::new(),
         socket: socket.to_owned(),

@@ -7,7 +7,7 @@ use std::{io, sync::Arc, time::Duration};
 use carrack_authority::spiffe::Name;
 use carrack_base::network::Network;
 use carrack_ports::BoxedStream;
-use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RemoteGroup, Remotes, Upstream, UpstreamTarget};
+use carrack_proxy::{HttpOptions, Proxy, ProxyOptions, ProxyPorts, RemoteGroup, Remotes, Upstream, UpstreamTarget};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::Notify,
@@ -93,6 +93,7 @@ impl ProxyRoute {
             namespace: None,
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), format!("127.0.0.1:{PROGRAM_PORT}"))),
             pod_addresses: Vec::new(),
+            http: HttpOptions::default(),
             registration: None,
             upstreams: vec![upstream, revoked],
             socket: SOCKET.into(),

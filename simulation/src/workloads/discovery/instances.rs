@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use carrack_authority::catalog::SIDECAR_SUFFIX;
 use carrack_base::network::Network;
-use carrack_proxy::{Proxy, ProxyOptions, RegistrationOptions, Upstream};
+use carrack_proxy::{HttpOptions, Proxy, ProxyOptions, RegistrationOptions, Upstream};
 use rand::RngExt;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -58,6 +58,7 @@ impl ProxiedInstance {
                 ..RegistrationOptions::default()
             }),
             pod_addresses: Vec::new(),
+            http: HttpOptions::default(),
             ..outbound_options(&self.service, upstreams)
         };
 

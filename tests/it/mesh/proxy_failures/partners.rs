@@ -149,3 +149,31 @@ fn a_connection_is_reset_when_the_upstreams_certificate_expires() {
     assert_reset(&mut open);
     api.wait_for_log("the upstream's certificate has expired");
 }
+
+/// The first connections fill the signature caches. The test above covers a changed bundle in the same way.
+#[test]
+fn a_client_with_cached_signatures_is_rejected_once_it_is_revoked_or_expired() {
+    let host = Host::form();
+    let partner = PartnerCa::federate(&host, "partner.test");
+    host.run(&format!("intention create --allow {BILLING} web"));
+    let web = Instance::start(&host, start_echo_server(), "");
+
+    let revoked = host.credential("api");
+    let mut open = wait::until("the client to be allowed", || revoked.reach(web.address));
+    host.run(&format!("leaf revoke {}", revoked.facts(0).serial));
+    assert_reset(&mut open);
+    assert!(revoked.reach(web.address).is_err());
+
+    let (expiring, mut open) = wait::until("a connection within the certificate's lifetime", || {
+        let now = std::time::UNIX_EPOCH.elapsed().expect("the system clock is before the Unix epoch");
+        let expiring = partner.issue_until(BILLING, OffsetDateTime::UNIX_EPOCH + now + Duration::from_secs(4));
+        expiring.reach(web.address).map(|open| (expiring, open))
+    });
+    assert_reset(&mut open);
+    wait::until("the handshake to reject the expired certificate", || {
+        assert!(expiring.reach(web.address).is_err());
+        wait::holds(web.get("/metrics").contains(r#"outcome="refused""#), || web.proxy.log())
+    });
+
+    host.credential("api").reach(web.address).expect("a valid client was rejected");
+}

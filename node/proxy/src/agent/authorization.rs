@@ -1,0 +1,141 @@
+//! The calls with which the proxy has its clients authorized, and reports its own decisions.
+
+use std::{io, time::Duration};
+
+use bytes::Bytes;
+use carrack_authority::{
+    access::intention::{ClientId, RequestRules},
+    spiffe::Name,
+    x509::pem::encode_certificates,
+};
+use carrack_base::{
+    grpc_client::{call_with_timeout, failure_reason},
+    tls::mesh::MeshPeer,
+};
+use carrack_client::url::encode_path_segment;
+use carrack_proto::{
+    convert::socket::rules_from_wire,
+    envoy_auth::{
+        AttributeContext, CheckRequest, Peer, RECHECK_EXTENSION, SERVICE_EXTENSION,
+        authorization_client::AuthorizationClient,
+    },
+    socket::{
+        AuthorizeRequest, ReportRequestsRequest, RequestCounts,
+        authorize_response::{Decision, HttpRules},
+        connections_client::ConnectionsClient,
+    },
+};
+use tonic::{Code, Status};
+
+use super::AgentClient;
+
+/// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.
+const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The service and port that a client connects to.
+#[derive(Clone)]
+pub(crate) struct Destination {
+    pub(crate) service: Name,
+    /// Whether the port is declared with `--http-port`.
+    pub(crate) is_http: bool,
+}
+
+/// The agent's authorization decision for a client.
+pub(crate) enum Verdict {
+    Allowed,
+    /// The proxy must check each request. Only an HTTP port gets this decision.
+    HttpRules(RequestRules),
+    Denied(String),
+}
+
+impl AgentClient {
+    /// Requests a decision on whether a client may connect. `is_recheck` marks the recheck of an open connection.
+    pub(crate) async fn authorize(
+        &self,
+        destination: &Destination,
+        peer: &MeshPeer,
+        is_recheck: bool,
+    ) -> Result<Verdict, Status> {
+        let request = AuthorizeRequest {
+            service: destination.service.to_string(),
+            client_id: peer.id.to_string(),
+            chain: peer.chain.iter().map(|certificate| Bytes::copy_from_slice(certificate.as_bytes())).collect(),
+            is_recheck,
+            enforces_http_rules: destination.is_http,
+        };
+
+        let mut client = ConnectionsClient::new(self.current_channel()?);
+        let response =
+            match call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.authorize(request)).await {
+                Err(status) if status.code() == Code::Unimplemented => {
+                    return self.authorize_with_older_agent(destination, peer, is_recheck).await;
+                }
+                response => response?,
+            };
+
+        match response.decision {
+            Some(Decision::Allowed(_)) => Ok(Verdict::Allowed),
+            Some(Decision::Denial(reason)) => Ok(Verdict::Denied(reason)),
+            Some(Decision::HttpRules(rules)) if destination.is_http => {
+                self.read_rules(rules, &destination.service, peer).await.map(Verdict::HttpRules)
+            }
+            Some(Decision::HttpRules(_)) | None => Err(Status::internal("the agent sent an unexpected decision")),
+        }
+    }
+
+    async fn read_rules(&self, rules: HttpRules, service: &Name, peer: &MeshPeer) -> Result<RequestRules, Status> {
+        let client = ClientId::parse(peer.id.as_str(), &self.identity().await.trust_domain);
+        let client = client.map_err(|error| Status::internal(error.to_string()))?;
+
+        rules_from_wire(rules, &client, service).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Agents below feature level 6 have only Envoy's call, in which HTTP rules deny a connection.
+    async fn authorize_with_older_agent(
+        &self,
+        destination: &Destination,
+        peer: &MeshPeer,
+        is_recheck: bool,
+    ) -> Result<Verdict, Status> {
+        let certificate = encode_path_segment(&encode_certificates(&peer.chain));
+        let source = Peer { principal: peer.id.to_string(), certificate };
+        let Some(reason) = self.check(&destination.service, Some(source), is_recheck).await? else {
+            return Ok(Verdict::Allowed);
+        };
+
+        let remedy = if destination.is_http { "upgrade the agent" } else { "upgrade the agent and set --http-port" };
+        Ok(Verdict::Denied(format!(
+            "{reason}; the agent is an older release, with which an intention with HTTP rules denies every \
+             connection; to enforce such rules, {remedy}"
+        )))
+    }
+
+    /// Checks that the agent can make decisions. It denies a request without a client, but only after it has checked
+    /// its own state and the proxy's permissions. That denial appears in no metric or traffic report.
+    pub(crate) async fn probe_authorization(&self, service: &Name) -> io::Result<()> {
+        self.check(service, None, true).await.map(drop).map_err(|status| io::Error::other(failure_reason(&status)))
+    }
+
+    /// Makes Envoy's call. Returns the reason if the client is denied.
+    async fn check(&self, service: &Name, source: Option<Peer>, is_recheck: bool) -> Result<Option<String>, Status> {
+        let mut attributes = AttributeContext { source, ..AttributeContext::default() };
+        attributes.context_extensions.insert(SERVICE_EXTENSION.to_owned(), service.to_string());
+        if is_recheck {
+            attributes.context_extensions.insert(RECHECK_EXTENSION.to_owned(), String::new());
+        }
+
+        let request = CheckRequest { attributes: Some(attributes) };
+        let mut client = AuthorizationClient::new(self.current_channel()?);
+        let response = call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.check(request)).await?;
+
+        let status = response.status.unwrap_or_default();
+        Ok((status.code != 0).then_some(status.message))
+    }
+
+    pub(crate) async fn report_requests(&self, service: &Name, clients: Vec<RequestCounts>) -> Result<(), Status> {
+        let request = ReportRequestsRequest { service: service.to_string(), clients };
+        let mut client = ConnectionsClient::new(self.current_channel()?);
+
+        call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.report_requests(request)).await.map(drop)
+    }
+}
