@@ -2,7 +2,7 @@
 
 mod upstream;
 
-use std::num::NonZeroU16;
+use std::{collections::BTreeSet, num::NonZeroU16};
 
 use serde_json::{Value, json};
 
@@ -53,6 +53,9 @@ pub(crate) const SERVER_CA_KEY: &str = "carrack.internal/server-ca";
 pub(crate) const FORWARD_TO_KEY: &str = "carrack.internal/forward-to";
 /// The full name of the annotation that makes the proxy ignore the pod's readiness and its Services.
 pub(crate) const HEALTH_KEY: &str = "carrack.internal/health";
+/// The full name of the annotation that lists the ports on which the proxy parses HTTP.
+pub(crate) const HTTP_PORTS_KEY: &str = "carrack.internal/http-ports";
+pub(crate) const HTTP_PORTS_MAX: usize = 64;
 /// The full name of the annotation that repeats the warnings. A controller that creates a pod discards them.
 pub(crate) const WARNINGS_KEY: &str = "carrack.internal/warnings";
 /// The full name of the annotation that marks the webhook's own pods, for which the API server may call it again.
@@ -69,6 +72,7 @@ pub(crate) const PORT_FORM: &str =
 pub(crate) struct Annotations {
     pub(crate) service: Option<ServiceArgument>,
     pub(crate) port: Option<PortSelector>,
+    pub(crate) http_ports: BTreeSet<u16>,
     pub(crate) upstreams: Vec<Upstream>,
     pub(crate) proxy_resources: Resources,
     pub(crate) agent_resources: Resources,
@@ -98,6 +102,7 @@ impl Annotations {
         Ok(Self {
             service: read(map, SERVICE).map(parse_service).transpose()?,
             port: read(map, SERVICE_PORT).map(PortSelector::from),
+            http_ports: parse_http_ports(&read_key(map, HTTP_PORTS_KEY).unwrap_or_default())?,
             upstreams: Upstream::parse_list(&read(map, UPSTREAMS).unwrap_or_default(), &settings.service_name)?,
             proxy_resources: Resources {
                 cpu: parse_allocation(map, &settings.resources.cpu, CPU_REQUEST, CPU_LIMIT)?,
@@ -131,7 +136,8 @@ pub(crate) fn requests_injection(map: &Field<'_>) -> Result<bool, InjectError> {
 
 /// Adds the injector's own annotations, and quotes the values that the API server would reject as non-strings.
 pub(crate) fn mark_injected(map: &Field<'_>, settings: &Settings, injection: &mut Injection) {
-    for field in SUPPORTED.map(|name| map.member(&full_name(name))) {
+    let consul_fields = SUPPORTED.map(|name| map.member(&full_name(name)));
+    for field in consul_fields.into_iter().chain([map.member(HTTP_PORTS_KEY)]) {
         if field.value.is_boolean() || field.value.is_number() {
             injection.set(&field, json!(field.value.to_string()));
         }
@@ -203,6 +209,15 @@ fn parse_boolean(name: &'static str, text: &str) -> Result<bool, InjectError> {
 
 fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().map(NonZeroU16::get)
+}
+
+fn parse_http_ports(text: &str) -> Result<BTreeSet<u16>, InjectError> {
+    let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+    let ports: Option<BTreeSet<u16>> = items.map(parse_port).collect();
+
+    ports
+        .filter(|ports| ports.len() <= HTTP_PORTS_MAX)
+        .ok_or_else(|| InjectError::InvalidHttpPorts { value: excerpt(text) })
 }
 
 fn parse_allocation(

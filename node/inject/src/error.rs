@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::{
-    annotations::{PREFIX, SERVICE_PORT, TRANSPARENT_PROXY, UPSTREAMS, UPSTREAMS_MAX},
+    annotations::{HTTP_PORTS_KEY, HTTP_PORTS_MAX, PREFIX, SERVICE_PORT, TRANSPARENT_PROXY, UPSTREAMS, UPSTREAMS_MAX},
     application::VARIABLES_MAX,
     pod::CONTAINERS_MAX,
     sidecars::SOCKET_DIRECTORY,
@@ -19,6 +19,11 @@ pub enum InjectError {
     InvalidAnnotation { name: &'static str, value: String, expected: &'static str },
     #[error("the annotation {key} has the invalid value `{value}`; expected {default} or {opt_out}")]
     InvalidChoice { key: &'static str, value: String, default: &'static str, opt_out: &'static str },
+    #[error(
+        "the annotation {HTTP_PORTS_KEY} has the invalid value `{value}`; expected up to {HTTP_PORTS_MAX} port numbers, \
+         separated by commas, such as \"8080,9090\""
+    )]
+    InvalidHttpPorts { value: String },
     #[error("the annotation {PREFIX}{UPSTREAMS} has too many entries; list at most {UPSTREAMS_MAX} upstreams")]
     TooManyUpstreams,
     #[error(

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{
     InjectError, Injection, Settings,
-    annotations::{Annotations, PREFIX, SERVER_CA_KEY},
+    annotations::{Annotations, HTTP_PORTS_KEY, PREFIX, SERVER_CA_KEY, SERVICE_PORT},
     pod::Pod,
     ports::ServicePort,
     readiness::HealthCheck,
@@ -98,6 +98,7 @@ impl Sidecars<'_> {
             injection.warn("the pod has neither a service port nor upstreams, so it gets an agent but no proxy".into());
         }
         self.warn_about_qos_class(&containers, injection);
+        self.warn_about_unused_http_ports(injection);
 
         injection.prepend(&self.pod.spec.member("initContainers"), containers);
         injection.append(&self.pod.spec.member("volumes"), self.volumes());
@@ -115,6 +116,18 @@ impl Sidecars<'_> {
             injection.warn(format!(
                 "the sidecars change the pod's QoS class from Guaranteed to Burstable; to keep it, give both equal \
                  requests and limits with {PREFIX}sidecar-{{agent,proxy}}-{{cpu,memory}}-{{request,limit}}"
+            ));
+        }
+    }
+
+    fn warn_about_unused_http_ports(&self, injection: &mut Injection) {
+        let http_ports = &self.annotations.http_ports;
+        let is_used = self.service_port.is_some_and(|port| http_ports.contains(&port.number));
+
+        if !http_ports.is_empty() && !is_used {
+            injection.warn(format!(
+                "{HTTP_PORTS_KEY} lists no port that the mesh forwards to, so the proxy parses no HTTP; list the port \
+                 of {PREFIX}{SERVICE_PORT}"
             ));
         }
     }
@@ -189,6 +202,9 @@ impl Sidecars<'_> {
                 "--register".into(),
                 format!("--register-address=$({IP_VARIABLE})"),
             ]);
+
+            // This is a flag, because an older image must fail instead of passing on a forged identity header.
+            arguments.extend(self.annotations.http_ports.iter().map(|port| format!("--http-port={port}")));
         }
         if let Some(HealthCheck { http: Some(check), .. }) = &self.health {
             arguments.extend([format!("--check={}", check.to_argument()), "--check-allow-redirects".into()]);

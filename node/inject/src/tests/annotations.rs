@@ -149,3 +149,16 @@ fn messages_are_bounded_single_lines() {
     messages.push(pod().with_annotation(SERVICE, text).refusal().to_string());
     assert!(messages.iter().all(|message| message.len() < 256 && !message.contains(char::is_control)));
 }
+
+#[test]
+fn http_ports_become_flags_and_must_include_the_service_port() {
+    let with_ports = |ports| pod().with_annotation(SERVICE_PORT, 8080).with_own_annotation(HTTP_PORTS_KEY, ports);
+
+    assert_eq!(with_ports("9090, 8080,8080,").inject().proxy_flag("--http-port"), ["8080", "9090"]);
+    assert!(with_ports("").inject().proxy_flag("--http-port").is_empty());
+    with_ports("9090").inject().assert_warns("parses no HTTP");
+
+    for ports in ["http", "0", "8080 9090", "8080-8090", "$(PORT)"] {
+        assert!(matches!(with_ports(ports).refusal(), InjectError::InvalidHttpPorts { .. }), "{ports}");
+    }
+}
