@@ -12,7 +12,7 @@ use std::{
 use carrack_tests::binary;
 
 /// Builds a command of a Go module in `tests/foreign/libraries`, and returns its executable.
-fn build_go_command(module: &str, command: &str) -> PathBuf {
+pub(crate) fn build_go_command(module: &str, command: &str) -> PathBuf {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("foreign/libraries").join(module);
     let executable = binary::target_directory().join("foreign/go").join(module).join(command);
 

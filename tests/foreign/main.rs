@@ -14,6 +14,7 @@ mod full_disk;
 mod gateways;
 mod guest;
 mod host_life;
+mod http_proxy;
 mod identities;
 mod isolation;
 mod libraries;

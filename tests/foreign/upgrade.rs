@@ -6,9 +6,11 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     command::CommandResult,
+    discovery::Datacenter,
     key_encryption::write_wrapping_key,
     load::Load,
     oidc::MockProvider,
+    ports::free_address,
     released::{self, Release},
     renewal::Renewal,
     revocation::{EnforcingAgent, revoke_new_leaf},
@@ -17,6 +19,8 @@ use carrack_tests::{
     tokens, wait,
 };
 use serde_json::{Value, json};
+
+use crate::envoy::{get, http_program};
 
 const CLIENTS: usize = 4;
 /// The number of certificates to issue between two steps of the upgrade.
@@ -227,6 +231,36 @@ fn a_level_5_agent_keeps_its_registrations_through_an_upgrade_and_a_downgrade() 
         });
         assert!(agent.stop(), "{}", agent.log());
     }
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn http_rules_deny_every_connection_while_the_agent_is_at_level_5() {
+    let datacenter = Datacenter::form();
+    let mut host = datacenter.add_host("n1", &["api", "web"]);
+    let restart_agent = |agent: &mut Agent, program| {
+        assert!(agent.stop(), "{}", agent.log());
+        agent.program = program;
+        agent.start(None);
+    };
+    restart_agent(&mut host.agent, Some(released::LEVEL_5.carrack()));
+
+    let application = http_program(free_address(), "hello");
+    let [inbound, upstream] = [(); 2].map(|()| free_address());
+    let flags = format!("--listen {inbound} --to {application} --http-port {}", application.port());
+    let web = host.start_proxy("web", &flags);
+    let _api = host.start_proxy("api", &format!("--upstream web={upstream}@{inbound}"));
+    wait::until("a plain intention to allow the request", || get(upstream));
+
+    let rules = host.directory.path().join("rules.json");
+    std::fs::write(&rules, json!([{ "Action": "allow", "HTTP": { "PathPrefix": "/" } }]).to_string()).unwrap();
+    datacenter.run(&format!("intention create --permissions {} api web", rules.display()));
+    wait::until("the proxy to explain its denial", || {
+        wait::holds(get(upstream).is_err() && web.log().contains("upgrade the agent"), || web.log())
+    });
+
+    restart_agent(&mut host.agent, None);
+    wait::until("the rules to allow the request", || get(upstream));
 }
 
 #[test]

@@ -1,0 +1,3 @@
+module carrack.test/standard
+
+go 1.26.8
