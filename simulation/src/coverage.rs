@@ -327,6 +327,10 @@ coverage_points! {
     OffboardingRolledBack = "a datacenter was recovered to before an offboarding",
     /// The status named a token whose takeover a recovery had lost.
     LostTokenTakeoverReported = "the status reported a token's lost takeover",
+    /// A proxy reset an open HTTP response after its rule had been removed.
+    HttpStreamReset = "a changed rule ended an open HTTP request",
+    /// A proxy finished its drain while keep-alive clients kept sending requests.
+    HttpClientsMoved = "a draining proxy moved its keep-alive clients",
 }
 
 /// The coverage points that a simulation run has reached.

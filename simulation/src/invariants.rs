@@ -7,6 +7,7 @@ mod coverage_observer;
 pub(crate) mod crl_model;
 pub(crate) mod discovery;
 pub(crate) mod federation;
+pub(crate) mod http;
 pub mod intention_model;
 pub(crate) mod issuance;
 pub mod log_model;

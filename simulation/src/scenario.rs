@@ -4,6 +4,7 @@
 pub mod absences;
 pub mod composed;
 mod discovery;
+pub(crate) mod http;
 mod pod_agents;
 mod proxies;
 mod sign_ins;
@@ -106,6 +107,9 @@ pub struct Scenario {
     /// Whether people sign in through an OpenID provider, instead of running the usual workloads.
     #[serde(default)]
     pub has_sign_ins: bool,
+    /// Whether proxies enforce changing HTTP rules, instead of running the usual workloads.
+    #[serde(default)]
+    pub has_http: bool,
     /// The change that the operator makes while parties are absent, instead of running the usual workloads.
     #[serde(default)]
     pub trust_change: Option<TrustChange>,
@@ -206,6 +210,7 @@ impl Scenario {
             has_discovery: false,
             has_pod_agents: false,
             has_sign_ins: false,
+            has_http: false,
             trust_change: None,
             composition: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
@@ -224,6 +229,9 @@ impl Scenario {
         }
         if composed::SEEDS.contains(&seed) || composed::OFFBOARDING_SEEDS.contains(&seed) {
             return scenario.with_composition();
+        }
+        if http::SEEDS.contains(&seed) {
+            return scenario.with_http();
         }
         if proxies::is_proxy_seed(seed) {
             return scenario.with_proxies();
@@ -283,7 +291,7 @@ impl Scenario {
 
     /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.
     pub const fn is_scripted(&self) -> bool {
-        self.replaces_invariants() || self.has_discovery || self.has_pod_agents || self.has_sign_ins
+        self.replaces_invariants() || self.has_discovery || self.has_pod_agents || self.has_sign_ins || self.has_http
     }
 
     /// Returns whether the takeover invariants are checked instead of those of Raft and the state machine.

@@ -9,6 +9,7 @@ mod configuration;
 mod convergence;
 mod discovery;
 mod handshake;
+mod http;
 mod intentions;
 mod issue;
 mod large_records;

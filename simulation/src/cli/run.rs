@@ -17,7 +17,7 @@ use super::{
     summary::Summary,
 };
 use crate::{
-    scenario::{composed, takeover::SEEDS_PER_BLOCK},
+    scenario::{composed, http, takeover::SEEDS_PER_BLOCK},
     world::{Report, shared::Violation},
 };
 
@@ -103,6 +103,15 @@ pub(super) struct RunArgs {
         ]
     )]
     offboarding: bool,
+    /// Choose a random range of seeds in which proxies enforce changing HTTP rules while servers and their agent fail
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "from", "regressions", "takeovers", "proxies", "absences", "switchovers", "discovery", "pod_agents",
+            "sign_ins", "composed", "offboarding",
+        ]
+    )]
+    http: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -149,6 +158,7 @@ impl RunArgs {
             None if self.offboarding => {
                 composed::OFFBOARDING_SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2)
             }
+            None if self.http => http::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));

@@ -65,6 +65,7 @@ impl Scenario {
             has_discovery: false,
             has_pod_agents: false,
             has_sign_ins: false,
+            has_http: false,
             trust_change: None,
             composition: None,
             has_crl_subscribers: false,

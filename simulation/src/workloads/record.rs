@@ -19,6 +19,7 @@ use crate::{
     invariants::{
         crl_model::CrlModel,
         discovery::catalog_model::CatalogModel,
+        http::model::HttpModel,
         rotation::proxies_verify_each_other::ProxyRecord,
         takeover::TakeoverRecord,
         waits::{harm_is_reported::HarmRecord, program_model::ProgramModel},
@@ -104,6 +105,7 @@ pub(crate) struct WorkloadRecord {
     pub(crate) proxies: ProxyRecord,
     pub(crate) programs: ProgramModel,
     pub(crate) discovery: CatalogModel,
+    pub(crate) http: HttpModel,
     pub(crate) harms: HarmRecord,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) liveness_errors: BTreeMap<usize, String>,

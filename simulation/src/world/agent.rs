@@ -386,7 +386,7 @@ impl AgentHost {
         let pod_auth_method = Name::parse("auth method", NODE_AUTH_METHOD).ok();
         let pod_auth_method = pod_auth_method.filter(|_| shared.scenario.has_node_pods);
 
-        let has_socket = shared.scenario.has_programs() || shared.scenario.has_discovery;
+        let has_socket = shared.scenario.has_programs() || shared.scenario.has_discovery || shared.scenario.has_http;
         has_socket.then(|| SocketSettings { pod_auth_method, ..SocketSettings::new(SOCKET.into(), auth_method) })
     }
 

@@ -4,6 +4,7 @@
 //! `absences` has the one for runs with absent parties. `switchovers` moves the primary role while servers crash.
 //! `discovery` deploys services that find each other in the catalog, and `pod_agents` starts and ends pods.
 //! `sign_ins` signs people in through an OpenID provider. `composed` combines the recovery procedures.
+//! `http` changes the HTTP rules that proxies enforce.
 
 mod absences;
 mod changes;
@@ -11,6 +12,7 @@ mod checks;
 mod composed;
 mod disasters;
 mod discovery;
+mod http;
 mod meshes;
 mod pod_agents;
 mod sign_ins;
@@ -99,6 +101,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         operator.run_with_pod_agents().await
     } else if shared.scenario.has_sign_ins {
         operator.run_with_sign_ins().await
+    } else if shared.scenario.has_http {
+        operator.run_with_http().await
     } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {
