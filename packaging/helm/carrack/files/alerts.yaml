@@ -552,7 +552,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A server cannot watch the Pods and Services of a namespace, so its injected pods keep their last known readiness."
+          summary: "A server cannot watch the Pods and Services of a namespace, so new pods serve regardless of their readiness and Services."
           runbook_url: docs/operations/troubleshooting.md#pod_watch_failing
       - alert: CarrackPodLoginRefused
         expr: max without (instance, pod) (carrack_problems{code="pod_login_refused"}) > 0
