@@ -106,8 +106,9 @@ fn dashboard_queries() -> Vec<String> {
 }
 
 #[test]
-fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
-    let reference = include_str!("../../docs/reference/metrics.md");
+fn every_metric_in_the_dashboard_and_the_rules_is_in_the_reference() {
+    let reference =
+        concat!(include_str!("../../docs/reference/metrics.md"), include_str!("../../docs/reference/proxy-http.md"));
     let rules = fs::read_to_string(packaged("alerts.yaml")).expect("failed to read a test file");
     let text = dashboard_queries().join(" ") + &rules;
     let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
@@ -115,7 +116,7 @@ fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
 
     assert!(metrics.len() > 15, "{metrics:?}");
     for metric in metrics {
-        assert!(reference.contains(&format!("\n| `{metric}` |")), "{metric} is missing from docs/reference/metrics.md");
+        assert!(reference.contains(&format!("\n| `{metric}` |")), "{metric} is missing from docs/reference");
     }
 }
 
