@@ -77,9 +77,7 @@ class Pod:
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {**self.spec, "nodeName": "node-1"}}
         cluster.kubectl("delete", "pod", name, "--namespace", namespace, "--ignore-not-found", "--force")
         cluster.kubectl("create", "--filename", "-", input=json.dumps(pod))
-        account = self.spec.get("serviceAccountName", "default")
-        bound = ["--bound-object-kind", "Pod", "--bound-object-name", name]
-        self.token = cluster.kubectl("create", "token", account, "--namespace", namespace, *bound)
+        self.token = self.create_token()
         self.links, names = {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": "443"}, []
         for service in (cluster.read(namespace, "services") or {"items": []})["items"]:
             service_name, spec = service["metadata"]["name"], service["spec"]
@@ -93,6 +91,11 @@ class Pod:
                 names += [f"{name}.{service_name}.{namespace}.svc.cluster.local"]
         self.address = cluster.network.add_host(self.host, names)
 
+    def create_token(self, audience=None):
+        account = self.spec.get("serviceAccountName", "default")
+        flags = ["--bound-object-kind", "Pod", "--bound-object-name", self.name] + (["--audience", audience] if audience else [])
+        return self.cluster.kubectl("create", "token", account, "--namespace", self.namespace, *flags)
+
     def mount(self, volume):
         """Prepares a volume with the owner and the modes that the kubelet would give it."""
         path = Path("pods", self.host, volume["name"]).resolve()
@@ -102,7 +105,8 @@ class Pod:
         if "emptyDir" in volume:
             path.chmod(0o777)
         for projection in volume.get("projected", {}).get("sources", []):
-            (path / projection["serviceAccountToken"]["path"]).write_text(self.token)
+            request = projection["serviceAccountToken"]
+            (path / request["path"]).write_text(self.create_token(request.get("audience")))
         source = volume.get("secret") or volume.get("configMap")
         if source:
             kind = "secret" if "secret" in volume else "configmap"
@@ -118,7 +122,7 @@ class Pod:
         return path
 
     def command(self, container, arguments=None):
-        fields = {"metadata.name": self.name, "status.podIP": self.address}
+        fields = {"metadata.name": self.name, "metadata.namespace": self.namespace, "status.podIP": self.address, "status.podIPs": self.address}
         environment = dict(self.links)
         for variable in container.get("env", []):
             environment[variable["name"]] = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
@@ -130,6 +134,11 @@ class Pod:
         return image.command(self.host, image.entrypoint + list(arguments), environment, mounts, user, context.get("fsGroup"))
 
     def start(self):
+        self.initialize()
+        self.container = Container(self.host, self.command(self.spec["containers"][0]))
+
+    def initialize(self):
+        """Prepares the volumes, and runs the init containers and the sidecars."""
         self.volumes = {volume["name"]: self.mount(volume) for volume in [*self.spec.get("volumes", []), {"name": "account"}]}
         (self.volumes["account"] / "namespace").write_text(self.namespace)
         (self.volumes["account"] / "token").write_text(self.token)
@@ -139,7 +148,6 @@ class Pod:
                 self.start_sidecar(container)
             else:
                 run(*self.command(container))
-        self.container = Container(self.host, self.command(self.spec["containers"][0]))
 
     def start_sidecar(self, container):
         name = f"{container['name']}.{self.host}"

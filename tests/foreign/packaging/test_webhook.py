@@ -9,7 +9,7 @@ import uuid
 from pathlib import Path
 
 from kubelet import Kubernetes, Pod
-from sandbox import CARRACK, GATEWAY, PACKAGING, run, wait_for
+from sandbox import CARRACK, GATEWAY, PACKAGING, Container, get, run, wait_for
 
 CHART = PACKAGING / "helm/carrack"
 WEBHOOK = "mutatingwebhookconfiguration/carrack-injector.carrack"
@@ -42,8 +42,8 @@ def replace_servers(previous):
     return pods
 
 
-def create_pod(namespace, annotations, environment=()):
-    """Sends a pod that meets the `restricted` level through admission, without storing it."""
+def pod_manifest(annotations, environment=()):
+    """Returns a pod that meets the `restricted` level. An annotation without a prefix gets Consul's."""
     container = {
         "name": "web",
         "image": "web",
@@ -52,10 +52,18 @@ def create_pod(namespace, annotations, environment=()):
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
     }
     context = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
-    metadata = {"generateName": "web-", "annotations": {f"consul.hashicorp.com/{key}": value for key, value in annotations.items()}}
-    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"securityContext": context, "containers": [container]}}
+    annotations = {key if "/" in key else f"consul.hashicorp.com/{key}": value for key, value in annotations.items()}
+    metadata = {"generateName": "web-", "annotations": annotations}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"securityContext": context, "containers": [container]}}
 
+
+def admit(namespace, pod):
+    """Sends a pod through admission, without storing it."""
     return try_kubectl("create", "--dry-run=server", "-n", namespace, "-o", "json", "--filename", "-", input=json.dumps(pod))
+
+
+def create_pod(namespace, annotations, environment=()):
+    return admit(namespace, pod_manifest(annotations, environment))
 
 
 def sidecars(namespace, annotations, environment=()):
@@ -63,6 +71,23 @@ def sidecars(namespace, annotations, environment=()):
     result = create_pod(namespace, annotations, environment)
     assert result.returncode == 0, result.stderr
     return {container["name"]: container for container in json.loads(result.stdout)["spec"].get("initContainers", [])}
+
+
+def start_injected_pod(name, annotations):
+    """Runs the sidecars that the webhook adds to a pod. The test runs the pod's application in the same network namespace."""
+    kubectl("create", "serviceaccount", name, "-n", "shop")
+    manifest = pod_manifest(INJECT | annotations)
+    manifest["spec"] |= {"serviceAccountName": name, "automountServiceAccountToken": False}
+    manifest["spec"]["securityContext"] |= {"runAsUser": 1000, "runAsGroup": 1000}
+
+    pod = Pod(cluster, "shop", name, json.loads(admit("shop", manifest).stdout))
+    pod.initialize()
+    return pod
+
+
+def request_status(pod, url):
+    curl = ["curl", "--noproxy", "*", "--silent", "--output", "/dev/null", "--write-out", "%{http_code}"]
+    return run("ip", "netns", "exec", pod.host, *curl, url, check=False).stdout
 
 
 def refusal(result):
@@ -121,7 +146,7 @@ for namespace in ["carrack", "shop", "bank"]:
     cluster.create_namespace(namespace)
 
 # Pods and Services share one network here, so keep the pods' addresses from becoming cluster IPs.
-for host in range(2, 6):
+for host in range(2, 8):
     kubectl("create", "service", "clusterip", f"reserved-{host}", f"--clusterip=10.96.1.{host}", "--tcp=1")
 
 literals = [f"--from-literal=join-secret={secrets.token_hex(32)}", f"--from-literal=management-token={uuid.uuid4()}"]
@@ -153,6 +178,25 @@ for name, value in {"connect-inject": "yes", "connect-service-upstreams": "db", 
     assert "denied the request" in message and name in message, message
 
 assert "envoy-extra-args" in create_pod("shop", INJECT | {"envoy-extra-args": "-l debug"}).stderr
+
+print("enforce an HTTP rule between injected pods")
+assert "http-ports" in refusal(create_pod("shop", INJECT | {"carrack.internal/http-ports": "http"}))
+destination = start_injected_pod("web", {"carrack.internal/http-ports": "8080"})
+source = start_injected_pod("api", {"connect-service-upstreams": "web:9000"})
+
+for directory in ["public", "admin"]:
+    Path("site", directory).mkdir(parents=True)
+Container("application", ["ip", "netns", "exec", destination.host, "python3", "-m", "http.server", "--directory=site", "8080"])
+
+rules = json.dumps([{"Action": "allow", "HTTP": {"PathPrefix": "/public/"}}])
+run(*servers[0].command(servers[0].spec["containers"][0], ["intention", "create", "--permissions=-", "api.shop", "web.shop"]), input=rules)
+wait_for("an allowed request", lambda: request_status(source, "http://127.0.0.1:9000/public/") == "200")
+assert request_status(source, "http://127.0.0.1:9000/admin/") == "403"
+assert 'svc/api.shop",port="8080",outcome="denied",status="403"' in get(destination.address, 20200, "/metrics")[1]
+
+for pod in [source, destination]:
+    for container in reversed(pod.sidecars):
+        assert container.stop() == 0
 
 print("connect a container that a later webhook has added")
 pod = json.loads(create_pod("shop", INJECT).stdout)
