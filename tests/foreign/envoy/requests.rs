@@ -75,6 +75,7 @@ fn host_rules_match_and_path_parameters_bypass_no_rule() {
     for target in ["/", "/cart;jsessionid=1", "/secrets"] {
         assert_eq!(status_of(outbound, "web.internal", target), "200", "{target}");
     }
+    assert_eq!(status_of(outbound, "web.internal\r\nSCRIPT_NAME: /app", "/app/admin"), "403");
 }
 
 #[test]

@@ -7,13 +7,15 @@ use super::{
     AmbiguousRequest,
     canonical::{ambiguous, is_token},
     claims::VerifiedClaims,
-    interpretations::path_interpretations,
+    interpretations::{normalize_path, path_interpretations},
 };
 
 /// The header that names the host in HTTP/1.1.
 pub(super) const HOST: &str = "host";
 /// The name of [`HOST`] in HTTP/2 and HTTP/3. Envoy uses it for HTTP/1.1 requests too.
 const AUTHORITY: &str = ":authority";
+/// gunicorn removes this header's value from the start of the path, if the request comes from loopback.
+const SCRIPT_NAME: &str = "script_name";
 
 /// An HTTP request in canonical form, with the claims of its verified JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +64,8 @@ impl RequestParts {
             return Err(ambiguous("method", method, "is not a valid HTTP token"));
         }
 
-        let paths = path_interpretations(target.split_once('?').map_or(target, |(path, _)| path))?;
+        let path = target.split_once('?').map_or(target, |(path, _)| path);
+        let paths = path_interpretations(path)?;
         let mut parts = Self { method: method.to_ascii_uppercase(), paths, headers: BTreeMap::new() };
 
         for (name, value) in headers {
@@ -89,7 +92,25 @@ impl RequestParts {
         if let Some(hosts) = parts.headers.get_mut(HOST) {
             hosts.dedup();
         }
+
+        parts.add_path_below_script_name(path)?;
         Ok(parts)
+    }
+
+    fn add_path_below_script_name(&mut self, path: &str) -> Result<(), AmbiguousRequest> {
+        let prefix = match self.header(SCRIPT_NAME) {
+            [] => return Ok(()),
+            [prefix] => prefix.clone(),
+            [_, second, ..] => return Err(ambiguous("header value", second, "repeats the header SCRIPT_NAME")),
+        };
+
+        // A proxy may normalize the path before the application removes the prefix.
+        for spelling in [path, &normalize_path(path)] {
+            if let Some(rest) = spelling.strip_prefix(&prefix) {
+                self.paths.extend(path_interpretations(&format!("/{}", rest.trim_start_matches('/')))?);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the values of a header in order. The name is case-insensitive.

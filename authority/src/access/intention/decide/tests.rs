@@ -195,6 +195,23 @@ fn header_tests_honor_match_kind_letter_case_and_inversion() {
     assert!(!is_allowed(&allow_if_header(ValueTest::Present, true, false), &role("")));
 }
 
+#[test]
+fn a_script_name_header_cannot_move_a_request_to_a_denied_path() {
+    let row =
+        l7(vec![permission(Action::Deny, PathTest::Prefix("/admin".into())), permission(Action::Allow, PathTest::Any)]);
+    let is_allowed = |path, headers: &[(&str, &str)]| {
+        decide_web_to_db(std::slice::from_ref(&row), Some(&get(path, headers)), ACL_DENIES).is_allowed
+    };
+
+    for (path, prefix) in [("/app/admin", "/app"), ("/app/admin", "/app/"), ("/xadmin", "/x"), ("/%61pp/admin", "/app")]
+    {
+        assert!(is_allowed(path, &[]), "{path}");
+        assert!(!is_allowed(path, &[("SCRIPT_NAME", prefix)]), "{path} below {prefix}");
+    }
+    assert!(!is_allowed("/app/admin", &[("SCRIPT_NAME", "/other"), ("script_name", "/app")]));
+    assert!(is_allowed("/app/orders", &[("SCRIPT_NAME", "/app")]));
+}
+
 /// CVE-2024-10006 (Consul): an alternative spelling of a header bypassed the rule for that header.
 #[test]
 fn cve_2024_10006_repeated_header_cannot_bypass_a_deny() {
