@@ -110,7 +110,13 @@ async fn serve_until_closed(session: &Arc<Session>) -> io::Result<()> {
         Err(Failure::Io(error)) => return Err(error),
         Err(Failure::Application { reason, is_clean }) => (reason, is_clean),
     };
-    log::info!(client = &*session.peer, reason, "closing a connection because the application failed during a request");
+    let protocol = if session.is_http2() { "HTTP/2" } else { "HTTP/1" };
+    log::info!(
+        client = &*session.peer,
+        protocol,
+        reason,
+        "closing a connection because the application failed during a request, or does not support the client's protocol"
+    );
 
     // The client reconnects at once. If the application is down, that connection must go to another instance.
     session.port.health.application.next_probe_succeeds().await;

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tonic::Code;
 
 use super::{
     exchange::{Abort, RequestRecord},
@@ -82,22 +83,23 @@ impl Body for ResponseBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> PolledFrame {
         let Self { request, source } = &mut *self;
-        if request.poll_denied(context, Half::Response).is_ready() {
-            return Poll::Ready(Some(Err(Abort::Denied)));
-        }
-
         let (incoming, record) = match source {
             ResponseSource::Application(incoming, record) => (incoming, record),
             ResponseSource::Proxy(text) if text.is_empty() => return Poll::Ready(None),
             ResponseSource::Proxy(text) => return Poll::Ready(Some(Ok(Frame::data(std::mem::take(text))))),
         };
 
-        let Some(frame) = ready!(Pin::new(incoming).poll_frame(context)) else { return Poll::Ready(None) };
-        let frame = frame.map_err(|error| Abort::from_application(error, &request.session))?;
-        if let (Some(trailers), Some(record)) = (frame.trailers_ref(), record) {
-            record.read_grpc_status(trailers);
+        let frame = if request.poll_denied(context, Half::Response).is_ready() {
+            Some(Err(Abort::Denied))
+        } else {
+            let frame = ready!(Pin::new(incoming).poll_frame(context));
+            frame.map(|frame| frame.map_err(|error| Abort::from_application(error, &request.session)))
+        };
+
+        if let Some(record) = record {
+            record_end_of_call(record, frame.as_ref());
         }
-        Poll::Ready(Some(Ok(frame)))
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -112,5 +114,19 @@ impl Body for ResponseBody {
             ResponseSource::Application(incoming, _) => incoming.size_hint(),
             ResponseSource::Proxy(text) => SizeHint::with_exact(text.len() as u64),
         }
+    }
+}
+
+fn record_end_of_call(record: &mut RequestRecord, frame: Option<&Result<Frame<Bytes>, Abort>>) {
+    match frame {
+        Some(Ok(frame)) => {
+            if let Some(trailers) = frame.trailers_ref() {
+                record.read_grpc_status(trailers);
+                record.end_call(Code::Unknown);
+            }
+        }
+        Some(Err(Abort::Denied)) => record.end_call(Code::PermissionDenied),
+        Some(Err(_)) => record.end_call(Code::Unavailable),
+        None => record.end_call(Code::Unknown),
     }
 }

@@ -47,7 +47,7 @@ pub(super) enum Abort {
     Application(#[source] hyper::Error),
     #[error("the application has not received the request")]
     Refused(#[source] h2::Error),
-    #[error("the application has switched protocols, although the request had no upgrade")]
+    #[error("the application has switched protocols, although the request had no such upgrade")]
     UnrequestedUpgrade,
 }
 
@@ -76,6 +76,8 @@ impl Abort {
 pub(super) struct RequestRecord {
     session: Arc<Session>,
     labels: RequestLabels,
+    /// Whether the request is a gRPC call whose response has started.
+    needs_grpc_status: bool,
 }
 
 impl RequestRecord {
@@ -84,17 +86,26 @@ impl RequestRecord {
         let status = status.map(|status| status.as_u16());
 
         let labels = RequestLabels { peer, port: session.port.port, outcome, status, grpc_status: None };
-        Self { session: session.clone(), labels }
+        Self { session: session.clone(), labels, needs_grpc_status: false }
     }
 
     /// An application might echo a client's value, so only gRPC's own codes become labels.
     pub(super) fn read_grpc_status(&mut self, headers: &HeaderMap) {
         self.labels.grpc_status = headers.get(GRPC_STATUS).map(|status| Code::from_bytes(status.as_bytes()) as u8);
     }
+
+    /// Sets the status of a gRPC call that ends without one.
+    pub(super) fn end_call(&mut self, code: Code) {
+        self.labels.grpc_status.get_or_insert(code as u8);
+    }
 }
 
 impl Drop for RequestRecord {
     fn drop(&mut self) {
+        // The status 200 alone would count a broken stream as a success.
+        if self.needs_grpc_status {
+            self.end_call(if self.session.has_application_failed() { Code::Unavailable } else { Code::Cancelled });
+        }
         self.session.port.metrics.requests.count(&self.labels);
     }
 }
@@ -195,8 +206,9 @@ impl Exchange {
         }
 
         // Any other response is counted now, because it can last for days.
-        let awaits_trailers = is_grpc && record.labels.grpc_status.is_none();
-        let record = awaits_trailers.then_some(record);
+        record.needs_grpc_status =
+            is_grpc && response.status() == StatusCode::OK && record.labels.grpc_status.is_none();
+        let record = record.needs_grpc_status.then_some(record);
         response.map(|incoming| ResponseBody { request, source: ResponseSource::Application(incoming, record) })
     }
 }

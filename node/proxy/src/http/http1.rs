@@ -201,8 +201,13 @@ impl Forwarder {
         };
         let mut response = exchange::respond(request.clone(), received, send).await?;
 
+        // The rules do not see the requests of any other protocol.
+        let is_websocket =
+            response.headers().get(UPGRADE).is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
+        let may_switch = offers_upgrade && (is_websocket || self.session.rules().is_none());
+
         let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if is_switching && !offers_upgrade {
+        if is_switching && !may_switch {
             return Err(Abort::UnrequestedUpgrade);
         }
         if is_switching || (is_connect && response.status().is_success()) {

@@ -25,12 +25,16 @@ use super::{
 const STREAMS_MAX: u32 = 256;
 /// Maximum number of tasks that wait for their first poll. A stream has up to three.
 const QUEUED_TASKS_MAX: usize = 4 * STREAMS_MAX as usize;
-/// Maximum number of unread bytes per connection and direction.
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum number of unread bytes per request body. A client can be in another datacenter, so it needs a large window.
 const REQUEST_WINDOW_BYTES: u32 = 512 << 10;
-/// Maximum number of unread bytes per response body. Only 64 stalled streams together can block the others.
-const RESPONSE_WINDOW_BYTES: u32 = 128 << 10;
+const REQUESTS_WINDOW_BYTES: u32 = 8 << 20;
+/// Maximum number of unread bytes per response body.
+const RESPONSE_WINDOW_BYTES: u32 = 64 << 10;
+/// Has room for every stream, so that unread responses block no other. h2 returns capacity only in large steps.
+const RESPONSES_WINDOW_BYTES: u32 = 2 * STREAMS_MAX * RESPONSE_WINDOW_BYTES;
+/// Maximum number of protocol errors in a connection's streams. h2 counts the late frames of a denied upload among them,
+/// so its default of 1,024 would close the connection of a correct client.
+const STREAM_ERRORS_MAX: usize = 1 << 16;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs hyper's background work inside the connection's task, so that it ends with the connection.
@@ -53,8 +57,9 @@ pub(super) async fn serve(session: &Arc<Session>) -> Result<(), Failure> {
     let mut tasks = pin!(stream::poll_fn(|context| queued.poll_recv(context)).for_each_concurrent(None, |task| task));
 
     let (sender, to_application) = client::Builder::new(executor.clone())
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(RESPONSES_WINDOW_BYTES)
         .initial_stream_window_size(RESPONSE_WINDOW_BYTES)
+        .max_local_error_reset_streams(STREAM_ERRORS_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEAD_BYTES_MAX)
         .handshake(TokioIo::new(session.application.clone()))
@@ -68,7 +73,8 @@ pub(super) async fn serve(session: &Arc<Session>) -> Result<(), Failure> {
     });
     let mut from_client = server::Builder::new(executor)
         .auto_date_header(false)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_local_error_reset_streams(STREAM_ERRORS_MAX)
+        .initial_connection_window_size(REQUESTS_WINDOW_BYTES)
         .initial_stream_window_size(REQUEST_WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(HEAD_BYTES_MAX)

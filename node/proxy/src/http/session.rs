@@ -59,6 +59,8 @@ struct State {
     protocol: Protocol,
     /// The failure of the application's connection, if it has affected a request.
     failure: Option<Failure>,
+    /// Stays set after `failure` has been taken.
+    has_failed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -155,6 +157,7 @@ impl Session {
             idle_since: now,
             protocol: Protocol::Http1,
             failure: None,
+            has_failed: false,
         };
         Ok(Self {
             port,
@@ -174,7 +177,13 @@ impl Session {
     }
 
     pub(super) fn record_failure(&self, failure: Failure) {
-        self.state.lock().failure.get_or_insert(failure);
+        let mut state = self.state.lock();
+        state.failure.get_or_insert(failure);
+        state.has_failed = true;
+    }
+
+    pub(super) fn has_application_failed(&self) -> bool {
+        self.state.lock().has_failed
     }
 
     pub(super) fn check_failure(&self) -> Result<(), Failure> {
@@ -229,7 +238,12 @@ impl Session {
         if self.state.lock().requests_started == 0 {
             return false;
         }
-        self.port.health.is_out_of_service() || self.has_lost_agent() || self.is_too_old()
+
+        // Without its agent, the proxy could not accept the client's next connection.
+        let health = &self.port.health;
+        health.is_out_of_service()
+            || self.has_lost_agent()
+            || (self.is_too_old() && !health.authorization.is_known_down())
     }
 
     fn is_too_old(&self) -> bool {

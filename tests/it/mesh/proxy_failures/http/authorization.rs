@@ -56,8 +56,15 @@ fn the_application_receives_the_request_that_the_rules_have_seen() {
     assert!(!received.contains("admin") && !received.contains("h2c"), "{received}");
 
     assert_eq!(client.get("/public/", "X-Role: reader\r\nConnection: X-Role\r\n").status, 403);
+    assert_eq!(client.get("/public/admin", "X-Role: reader\r\nSCRIPT_NAME: /public\r\n").status, 403);
     client.send("CONNECT web:22 HTTP/1.1\r\nHost: web:22\r\nX-Role: reader\r\n\r\n");
     assert_eq!(client.response().status, 403);
+
+    // The rules would not see the requests inside another protocol.
+    let mut client = mesh.connect();
+    client.send_get("/public/manual", "X-Role: reader\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n");
+    application.accept().1.send("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n");
+    client.expect_reset();
 }
 
 #[test]

@@ -12,6 +12,9 @@ use super::{API, Mesh, READ_TIMEOUT, SocketAddr, wait};
 
 /// More resets than h2 tolerates on one connection by default.
 const DENIALS: u64 = 1500;
+const UNREAD_STREAMS: usize = 200;
+/// More than the proxy buffers for one stream.
+static DOWNLOAD: [u8; 1 << 20] = [0; 1 << 20];
 
 /// A gRPC server behind the proxy, and a client with one connection. The server echoes each message.
 struct GrpcMesh {
@@ -34,7 +37,10 @@ impl GrpcMesh {
         let (client, connection) = runtime.block_on(async {
             let stream = tokio::net::TcpStream::connect(mesh.upstream).await.expect("failed to connect to the proxy");
             stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
-            h2::client::handshake(stream).await.expect("the HTTP/2 handshake failed")
+
+            // The client's own window must not be the one that unread responses fill.
+            let mut client = h2::client::Builder::new();
+            client.initial_connection_window_size(1 << 30).handshake(stream).await.expect("the HTTP/2 handshake failed")
         });
         Self { mesh, client, connection: runtime.spawn(connection), runtime }
     }
@@ -70,6 +76,14 @@ impl GrpcMesh {
         call.request.send_data(Bytes::new(), true).expect("failed to end the request");
         let trailers = self.run(call.response.body_mut().trailers()).expect("the stream was reset");
         assert_eq!(trailers.expect("the response has no trailers")["grpc-status"], "0");
+    }
+
+    /// Waits until exactly one call has started its response, and has ended with this gRPC status.
+    #[track_caller]
+    fn wait_for_call_with_status(&self, grpc_status: &str) {
+        wait::until(&format!("a call with the status {grpc_status}"), || {
+            wait::holds(self.mesh.requests("allowed", 200, grpc_status) == 1, || self.mesh.web.get("/metrics"))
+        });
     }
 
     #[track_caller]
@@ -111,6 +125,9 @@ async fn echo(mut request: Request<RecvStream>, mut responder: SendResponse<Byte
     response.headers_mut().remove("te");
     response.headers_mut().insert("path", request.uri().path().parse().expect("the path is no header value"));
     let mut body = responder.send_response(response, false)?;
+    if request.uri().path() == "/download" {
+        body.send_data(Bytes::from_static(&DOWNLOAD), false)?;
+    }
 
     while let Some(message) = request.body_mut().data().await.transpose()? {
         if !message.is_empty() {
@@ -153,8 +170,9 @@ fn a_changed_rule_resets_one_stream_and_denials_keep_the_connection() {
     grpc.expect_success(normalized);
 
     wait::until("every call to be counted", || {
-        let counts = [grpc.mesh.requests("allowed", 200, "0"), grpc.mesh.requests("denied", 403, "7")];
-        wait::holds(counts == [2, DENIALS], || grpc.mesh.web.get("/metrics"))
+        let labels = [("allowed", 200, "0"), ("allowed", 200, "7"), ("denied", 403, "7")];
+        let counts = labels.map(|(outcome, status, grpc_status)| grpc.mesh.requests(outcome, status, grpc_status));
+        wait::holds(counts == [2, 1, DENIALS], || grpc.mesh.web.get("/metrics"))
     });
 }
 
@@ -196,4 +214,24 @@ fn a_crashed_application_fails_the_connection_instead_of_single_streams() {
     assert!(grpc.call("/crash").is_err_and(|error| error.is_io()));
     assert!(grpc.expect_reset(open).is_io());
     wait::until("the connection to end", || wait::holds(grpc.connection.is_finished(), String::new));
+    grpc.wait_for_call_with_status("14");
+}
+
+#[test]
+fn a_cancelled_call_is_counted_as_neither_a_success_nor_a_failure_of_the_server() {
+    let grpc = GrpcMesh::start("");
+
+    grpc.call("/watch/Watch").unwrap().request.send_reset(h2::Reason::CANCEL);
+    grpc.wait_for_call_with_status("1");
+}
+
+#[test]
+fn unread_responses_do_not_block_another_stream() {
+    let grpc = GrpcMesh::start("--http-connection-age 0s");
+
+    let unread = Vec::from_iter((0..UNREAD_STREAMS).map(|_| grpc.call("/download").unwrap()));
+    for _ in 0..UNREAD_STREAMS {
+        grpc.expect_echo(&mut grpc.call("/kv/Range").unwrap());
+    }
+    drop(unread);
 }

@@ -53,6 +53,20 @@ fn a_connection_is_retired_at_its_maximum_age() {
 }
 
 #[test]
+fn an_old_connection_stays_while_the_proxy_can_accept_no_new_one() {
+    let application = Application::start();
+    let mut mesh = Mesh::start(application.address, "--http-connection-age 1ms");
+    let mut client = mesh.connect();
+    client.send_get("/manual", "");
+    let (_, mut server) = application.accept();
+
+    mesh.host.agent.kill();
+    mesh.web.wait_for_health([200, 200, 503]);
+    server.send("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n");
+    assert!(!client.response().closes_connection());
+}
+
+#[test]
 fn a_connection_is_retired_after_a_deregistration() {
     let application = Application::start();
     let mesh = Mesh::start(application.address, "--register --http-connection-age 0s");
