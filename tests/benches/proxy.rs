@@ -1,15 +1,16 @@
-//! Measures the throughput of `carrack proxy`, HAProxy and nginx as the server-side proxy, and the rate of
-//! authorization decisions at the agent's socket. The client side is always `carrack proxy`, so only the server side
-//! differs. It also compares `carrack gateway` with HAProxy's SNI routing.
+//! Measures `carrack proxy`, Envoy, HAProxy and nginx as the server-side proxy, and the rate of authorization decisions
+//! at the agent's socket. The client side is always `carrack proxy`, so only the server side differs. It also compares
+//! `carrack gateway` with HAProxy's SNI routing.
 
+mod costs;
 mod gateway;
+mod sidecars;
 
 use std::{
-    fs,
-    io::{Read, Write},
+    io::{ErrorKind, Read, Write},
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    path::Path,
+    process::Child,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -20,19 +21,22 @@ use std::{
 
 use anyhow::{Context, ensure};
 use carrack_proto::envoy_auth::{AttributeContext, CheckRequest, Peer, authorization_client::AuthorizationClient};
-use carrack_tests::{agent::Agent, cluster::Cluster, ports::free_address, proxy::Proxy, socket::connect, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, socket::connect, wait};
 use clap::Args;
 use comfy_table::Table;
 use rustix::process::getuid;
+use serde::Serialize;
 use serde_json::json;
 
-use self::gateway::GatewayRound;
+use self::{
+    costs::CostRound,
+    gateway::GatewayRound,
+    sidecars::{Host, SidecarKind},
+};
 use crate::{http_load, process::usage};
 
 /// The size of each write.
 const BLOCK_BYTES: usize = 64 * 1024;
-/// The path of nginx's TCP stream module on Debian.
-const NGINX_STREAM: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
 /// Options of the `proxy` benchmark.
 #[derive(Args)]
@@ -54,11 +58,19 @@ pub(crate) struct ProxyArguments {
     json: bool,
 }
 
-struct RoundResult {
-    proxy_name: &'static str,
-    megabytes: f64,
-    /// CPU time of the measured proxy per gigabyte.
-    cpu_seconds: f64,
+#[derive(Serialize)]
+struct ThroughputRound {
+    proxy: &'static str,
+    megabytes_per_second: f64,
+    cpu_seconds_per_gigabyte: f64,
+}
+
+#[derive(Serialize)]
+struct Results {
+    rounds: Vec<ThroughputRound>,
+    costs: Vec<CostRound>,
+    decisions_per_second: f64,
+    gateways: Vec<GatewayRound>,
 }
 
 /// Kills the child process when it is dropped.
@@ -73,44 +85,35 @@ impl Drop for Killed {
 }
 
 pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
-    let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir()?;
-    let socket = directory.path().join("agent.sock");
-    let agent = start_socket_agent(&cluster, "n1", directory.path(), &socket);
-    allow_api_to_web(&cluster);
+    let host = Host::start()?;
+    let client_id = id_of(&host.cluster, "api")?;
+
+    let results = Results {
+        rounds: measure_throughput(&host, arguments)?,
+        costs: costs::measure(&host, arguments)?,
+        decisions_per_second: http_load::runtime()?.block_on(decide(&host.socket, &client_id, arguments))?,
+        gateways: gateway::measure(host.directory.path(), arguments)?,
+    };
+    print(&results, arguments)
+}
+
+fn measure_throughput(host: &Host, arguments: &ProxyArguments) -> anyhow::Result<Vec<ThroughputRound>> {
     let sink = Sink::start(&[])?;
+    let kinds = Vec::from_iter(SidecarKind::installed().filter(|kind| !kind.parses_http()));
 
-    let mut measured = Vec::new();
-    let inbound = free_address();
-    let own = Proxy::start("web", &socket, &["--listen", &inbound.to_string(), "--to", &sink.address.to_string()]);
-    measured.push(("carrack", inbound, own.process_id()));
-    let others = others(&cluster, directory.path(), sink.address)?;
-    measured.extend(others.iter().map(|(proxy_name, address, process)| (*proxy_name, *address, process.0.id())));
+    let mut rounds = Vec::new();
+    for &kind in kinds.iter().cycle().take(kinds.len() * arguments.repeat) {
+        let sidecar = host.start_sidecar(kind, sink.address)?;
+        let cpu_before = usage(sidecar.process_id())?.cpu_seconds;
+        let megabytes = sink.fill(sidecar.upstream, &Vec::new, arguments).context(kind.name())?;
 
-    let outbound: Vec<SocketAddr> = measured.iter().map(|_| free_address()).collect();
-    let upstreams: Vec<String> =
-        measured.iter().zip(&outbound).map(|((_, address, _), local)| format!("web={local}@{address}")).collect();
-    let flags: Vec<&str> = upstreams.iter().flat_map(|upstream| ["--upstream", upstream]).collect();
-    let client = Proxy::start("api", &socket, &flags);
-    for proxy in [&own, &client] {
-        wait::until("a proxy to have its leaf", || wait::holds(proxy.log().contains("proxy of"), || proxy.log()));
+        rounds.push(ThroughputRound {
+            proxy: kind.name(),
+            megabytes_per_second: megabytes / seconds(arguments),
+            cpu_seconds_per_gigabyte: (usage(sidecar.process_id())?.cpu_seconds - cpu_before) * 1000.0 / megabytes,
+        });
     }
-
-    let mut lines = Vec::new();
-    for _ in 0..arguments.repeat {
-        for ((proxy_name, _, process), local) in measured.iter().zip(&outbound) {
-            let before = usage(*process)?.cpu_seconds;
-            let megabytes = sink.fill(*local, &Vec::new, arguments)?;
-            let cpu_seconds = (usage(*process)?.cpu_seconds - before) * 1000.0 / megabytes;
-            lines.push(RoundResult { proxy_name, megabytes: megabytes / seconds(arguments), cpu_seconds });
-        }
-    }
-
-    let client_id = id_of(&cluster, "api")?;
-    let decisions = http_load::runtime()?.block_on(decide(&socket, &client_id, arguments))?;
-    drop(agent);
-
-    print(&lines, decisions, &gateway::measure(directory.path(), arguments)?, arguments)
+    Ok(rounds)
 }
 
 fn seconds(arguments: &ProxyArguments) -> f64 {
@@ -127,67 +130,21 @@ pub(crate) fn start_socket_agent(cluster: &Cluster, node: &str, directory: &Path
 
 /// Gives this user's processes the identities `api` and `web`, and allows `api` to connect to `web`.
 pub(crate) fn allow_api_to_web(cluster: &Cluster) {
-    let manage = |arguments: &[&str]| cluster.any().carrack(&cluster.token, arguments);
+    grant_identity(cluster, "web");
+    grant_identity(cluster, "api");
+    cluster.carrack(&["intention", "create", "--allow", "api", "web"]).expect_output();
+}
+
+fn grant_identity(cluster: &Cluster, service: &str) {
     let selector = format!("unix.uid == {}", getuid().as_raw());
-    for service in ["web", "api"] {
-        let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
-        manage(&[&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat()).expect_output();
-    }
-    manage(&["intention", "create", "--allow", "api", "web"]).expect_output();
+    let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
+    cluster.carrack(&[&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat()).expect_output();
 }
 
 fn id_of(cluster: &Cluster, service: &str) -> anyhow::Result<String> {
     let roots = cluster.any().client().read("/v1/connect/ca/roots").map_err(anyhow::Error::msg)?;
     let trust_domain = roots["TrustDomain"].as_str().context("the roots response has no TrustDomain")?;
     Ok(format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/{service}"))
-}
-
-/// Starts HAProxy and nginx, if they are installed.
-fn others(
-    cluster: &Cluster,
-    directory: &Path,
-    to: SocketAddr,
-) -> anyhow::Result<Vec<(&'static str, SocketAddr, Killed)>> {
-    let path = |name: &str| directory.join(name).display().to_string();
-    cluster.any().carrack(&cluster.token, &["leaf", "get", "web", "--out", &path("tls")]).expect_output();
-    let [leaf, key, roots] = ["tls/web.pem", "tls/web.key", "tls/roots.pem"].map(path);
-    fs::write(path("both.pem"), [fs::read(&leaf)?, fs::read(&key)?].concat())?;
-
-    let [haproxy, nginx] = [free_address(), free_address()];
-    let haproxy_text = format!(
-        "defaults\n mode tcp\n timeout connect 5s\n timeout client 1m\n timeout server 1m\nfrontend in\n bind {haproxy} ssl crt {} ca-file {roots} \
-         verify required\n default_backend out\nbackend out\n server s {to}\n",
-        path("both.pem")
-    );
-    let nginx_text = format!(
-        "load_module {NGINX_STREAM};\ndaemon off;\nmaster_process off;\npid {};\nerror_log stderr;\nevents {{}}\nstream {{ server {{\n listen {nginx} \
-         ssl;\n proxy_pass {to};\n ssl_certificate {leaf};\n ssl_certificate_key {key};\n ssl_client_certificate {roots};\n ssl_verify_client on;\n \
-         ssl_protocols TLSv1.3;\n}} }}\n",
-        path("nginx.pid")
-    );
-    fs::write(path("haproxy.cfg"), haproxy_text)?;
-    fs::write(path("nginx.conf"), nginx_text)?;
-
-    let mut started = Vec::new();
-    for (proxy_name, address, flag, file) in
-        [("HAProxy", haproxy, "-f", "haproxy.cfg"), ("nginx", nginx, "-c", "nginx.conf")]
-    {
-        if proxy_name == "nginx" && !PathBuf::from(NGINX_STREAM).exists() {
-            continue;
-        }
-
-        let log = fs::File::create(path(&format!("{file}.log")))?;
-        let mut command = Command::new(proxy_name.to_lowercase());
-        let process = command.args([flag, &path(file)]).stdout(Stdio::null()).stderr(log).spawn();
-        // Skip a proxy that is not installed.
-        let Ok(process) = process else { continue };
-        started.push((proxy_name, address, Killed(process)));
-        wait::until(&format!("{proxy_name} to listen"), || {
-            TcpStream::connect(address).map_err(|error| error.to_string())
-        });
-    }
-
-    Ok(started)
 }
 
 /// A TCP server that counts and discards the bytes that it receives.
@@ -246,7 +203,12 @@ impl Sink {
                 }
                 // Closing a socket with an unread greeting would reset it.
                 stream.shutdown(Shutdown::Write)?;
-                stream.read_to_end(&mut Vec::new()).map(drop)
+
+                // nginx ends its connection without `close_notify`, which the client's proxy forwards as a reset.
+                match stream.read_to_end(&mut Vec::new()) {
+                    Err(error) if error.kind() != ErrorKind::ConnectionReset => Err(error),
+                    _ => Ok(()),
+                }
             })
         });
         let writers: Vec<_> = writers.collect();
@@ -300,40 +262,27 @@ async fn decide(socket: &Path, client: &str, arguments: &ProxyArguments) -> anyh
     Ok(all / seconds(arguments))
 }
 
-fn print(
-    lines: &[RoundResult],
-    decisions: f64,
-    gateways: &[GatewayRound],
-    arguments: &ProxyArguments,
-) -> anyhow::Result<()> {
+fn print(results: &Results, arguments: &ProxyArguments) -> anyhow::Result<()> {
+    let mut output = std::io::stdout();
     if arguments.json {
-        let rounds = lines.iter().map(|line| {
-            json!({
-                "proxy": line.proxy_name,
-                "megabytes_per_second": line.megabytes,
-                "cpu_seconds_per_gigabyte": line.cpu_seconds,
-            })
-        });
-        let all =
-            json!({ "rounds": rounds.collect::<Vec<_>>(), "decisions_per_second": decisions, "gateways": gateways });
-        return Ok(writeln!(std::io::stdout(), "{all:#}")?);
+        return Ok(writeln!(output, "{:#}", json!(results))?);
     }
 
     let mut table = Table::new();
     table.set_header(["proxy", "MB/s", "CPU s/GB"]);
-    for line in lines {
+    for round in &results.rounds {
         table.add_row([
-            line.proxy_name.to_owned(),
-            format!("{:.0}", line.megabytes),
-            format!("{:.2}", line.cpu_seconds),
+            round.proxy.to_owned(),
+            format!("{:.0}", round.megabytes_per_second),
+            format!("{:.2}", round.cpu_seconds_per_gigabyte),
         ]);
     }
 
+    writeln!(output, "{table}\n{}", costs::table(&results.costs))?;
     writeln!(
-        std::io::stdout(),
-        "{table}\n{} streams at the agent's socket: {decisions:.0} decisions/s",
-        arguments.streams
+        output,
+        "{} streams at the agent's socket: {:.0} decisions/s",
+        arguments.streams, results.decisions_per_second
     )?;
-    writeln!(std::io::stdout(), "{}", gateway::table(gateways))?;
-    Ok(())
+    Ok(writeln!(output, "{}", gateway::table(&results.gateways))?)
 }
