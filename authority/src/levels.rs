@@ -243,6 +243,8 @@ pub const CATALOG_DETAILS: FeatureLevel = SIXTH;
 pub const HOST_IDS: FeatureLevel = SIXTH;
 /// Servers watch Pods and Services, and report to each pod agent whether its pod is ready and selected.
 pub const POD_STATES: FeatureLevel = SIXTH;
+/// The destination of an intention can be one port of a service.
+pub const PORT_INTENTIONS: FeatureLevel = SIXTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -286,6 +288,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Party", "AllOf", NAMESPACES),
     ("Party", "Everywhere", NAMESPACES),
     ("Party", "Foreign", FOREIGN_SOURCES),
+    ("Party", "Port", PORT_INTENTIONS),
     ("PartyCommand", "DismissGone", GONE_HOSTS),
     ("PartyCommand", "RenameProgram", HOST_IDS),
     ("PartyCommand", "ReportIssuers", PARTY_DETAILS),

@@ -133,10 +133,12 @@ impl WatchKey {
         Self::Service(DestinationKey::new(service))
     }
 
-    /// Returns the watch key for the intentions of exactly this destination, with case preserved.
+    /// Returns the watch key for the intentions of exactly this destination, with case preserved. A port shares the key of
+    /// its service, whose watchers need its intentions too.
     pub fn for_exact_destination(destination: &Party) -> Self {
         match destination {
             Party::Service(name) => Self::IntentionsOf(DestinationKey::new(name)),
+            Party::Port(port) => Self::IntentionsOf(DestinationKey::new(port.service())),
             Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => {
                 Self::IntentionsOfAny
             }

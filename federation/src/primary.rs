@@ -90,12 +90,26 @@ pub fn stream_table(
         // Send the first message immediately, so that the secondary knows that the stream is open.
         let mut heartbeat_at = Instant::now();
         let opened_at = Instant::now();
+        let mut denied_services = Vec::new();
         let mut last_digest_at: Option<Instant> = None;
         loop {
             // A switchover can make this datacenter a secondary while the stream is open.
             require_primary(&state)?;
 
+            // The history does not have the changes that deny a whole service in an older datacenter, so only a full
+            // sync delivers them.
             let primary_revision = Revision(state.index());
+            if table == Table::Intentions {
+                let former = std::mem::replace(&mut denied_services, state.services_denied_at(reads));
+                state = state.replicated_at(reads);
+
+                if denied_services != former {
+                    cursor = Cursor::default();
+                    let digests = TableDigests::default();
+                    yield ReplicationMessage { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digests };
+                }
+            }
+
             if let Some(TableUpdate { change, to, is_all }) = next_update(&state, table, &cursor) {
                 cursor = to;
                 heartbeat_at = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
@@ -145,8 +159,9 @@ pub fn stream_table(
 
 async fn compute_digests(log: &dyn Log, state: &State, table: Table, reads: FeatureLevel) -> TableDigests {
     let after = log.cluster_time().max(state.now()).plus(DIGEST_EXPIRY_MARGIN);
+    let state = state.clone().replicated_at(reads);
     let permanent = log.digest(state.clone(), table, reads, None).await;
-    let expiring = log.digest(state.clone(), table, reads, Some(after)).await;
+    let expiring = log.digest(state, table, reads, Some(after)).await;
     TableDigests { permanent, expiring: expiring.map(|digest| (after, digest)) }
 }
 

@@ -179,7 +179,7 @@ fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
     let client =
         ClientId::Local(SpiffeId::service(trust_domain.clone(), Name::parse("datacenter", "dc1")?, source.clone()));
     let connection = Connection {
-        target: &target,
+        target: (&target).into(),
         client: &client,
         serial: Some(Serial([7; 20])),
         certificate: None,

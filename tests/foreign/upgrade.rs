@@ -1,5 +1,7 @@
 //! Upgrades from the released builds, and datacenters whose servers run different releases.
 
+mod port_intentions;
+
 use std::path::Path;
 
 use carrack_tests::{

@@ -12,6 +12,7 @@ mod logins;
 mod namespaces;
 mod offboarding;
 mod oidc;
+mod port_intentions;
 mod secrets;
 mod token_secrets;
 mod web_ui;

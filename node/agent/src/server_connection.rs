@@ -124,6 +124,7 @@ pub struct ServerLink {
     search_backoff: tokio::sync::Mutex<SearchBackoff>,
     delta_fallback: DeltaFallback,
     reads: ReadChannels,
+    supports: FeatureLevel,
     log_limiter: LogLimiter,
     /// Counts the times that the agent has resumed from a suspension. Each one closes the current stream.
     resumptions: watch::Sender<u64>,
@@ -164,6 +165,7 @@ impl ServerLink {
             search_backoff: tokio::sync::Mutex::default(),
             delta_fallback: DeltaFallback::default(),
             reads: ReadChannels::default(),
+            supports: FeatureLevel::SUPPORTED,
             log_limiter: LogLimiter::default(),
             resumptions,
         }
@@ -172,6 +174,11 @@ impl ServerLink {
     /// Sets the node name to report, and additional server addresses to try.
     pub fn with_node(self, node: &Name, configured: Vec<String>) -> Self {
         Self { node: node.to_string(), configured, ..self }
+    }
+
+    /// Sets the feature level to report.
+    pub fn with_level(self, supports: FeatureLevel) -> Self {
+        Self { supports, ..self }
     }
 
     /// Returns the agent's own certificate, for the expiry metrics.
@@ -356,7 +363,7 @@ impl ServerLink {
         let (requests, request_receiver) = mpsc::channel(PENDING_REQUESTS_MAX);
         let mut client = AgentsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let mut stream = Request::new(ReceiverStream::new(request_receiver));
-        stream.metadata_mut().insert(READS_KEY, MetadataValue::from(FeatureLevel::SUPPORTED.0));
+        stream.metadata_mut().insert(READS_KEY, MetadataValue::from(self.supports.0));
         self.add_process_id(stream.metadata_mut());
         if let Ok(node) = self.node.parse() {
             stream.metadata_mut().insert(NODE_KEY, node);

@@ -51,6 +51,7 @@ use self::{
 };
 pub use self::{
     eds::{EndpointResource, OVERPROVISIONING_PERCENT},
+    ext_authz::PORT_KEY,
     sds::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS, ROOTS_BY_DOMAIN},
 };
 use super::{grpc::host_server, http::agent_api::AgentApiState};

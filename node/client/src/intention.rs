@@ -1,6 +1,6 @@
 //! Intentions, authorization decisions and observed traffic.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, num::NonZeroU16};
 
 use carrack_authority::access::intention::AuthorizationResult;
 pub use carrack_authority::access::intention::{EntryDraft, JwtDraft, PermissionDraft, SourceDraft};
@@ -20,7 +20,7 @@ pub struct IntentionRequest {
     /// The ID that Consul's deprecated ID-based API assigns.
     #[serde(rename = "ID")]
     pub id: Option<String>,
-    /// The service that accepts the connections, or `*`. An update by ID cannot change it.
+    /// The service that accepts the connections, one of its ports as `SERVICE:PORT`, or `*`. An update by ID cannot change it.
     pub destination_name: Option<String>,
     /// The destination's namespace, or `*`. Default: the request's namespace.
     #[serde(rename = "DestinationNS")]
@@ -64,6 +64,9 @@ pub struct IntentionRequest {
 pub struct ConnectionRequest {
     /// Required. The name of the service that has accepted the connection.
     pub target: Option<String>,
+    /// The application's port. Without it, the connection is allowed only if every port would allow it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<NonZeroU16>,
     /// Required. The client's SPIFFE ID.
     #[serde(rename = "ClientCertURI")]
     pub client_id: Option<String>,
@@ -104,7 +107,7 @@ pub struct IntentionEntry {
     /// The namespace of `DestinationName`, or `*` for all namespaces.
     #[serde(rename = "DestinationNS")]
     pub destination_namespace: String,
-    /// The service that accepts the connections, or `*`.
+    /// The service that accepts the connections, one of its ports as `SERVICE:PORT`, or `*`.
     pub destination_name: String,
     /// Always `consul`.
     pub source_type: String,
@@ -120,7 +123,7 @@ pub struct IntentionEntry {
     /// User-defined metadata. Omitted if it is empty.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub meta: BTreeMap<String, String>,
-    /// A rank from 1 to 9. Among the matching intentions, the highest rank decides. A more specific destination ranks
+    /// A rank from 1 to 9, or from 10 to 12 for a port. Among the matching intentions, the highest rank decides. A more specific destination ranks
     /// higher, followed by a more specific source.
     pub precedence: u8,
     /// When the intention was created, in RFC 3339 format.
@@ -165,7 +168,7 @@ pub struct TrafficEdge {
     pub first_seen: String,
     /// When the pair was last reported.
     pub last_seen: String,
-    /// Whether the current intentions would allow a connection.
+    /// Whether the current intentions would allow a connection to every port.
     pub allowed_now: bool,
     /// Whether the default policy decides, because no intention matches the pair.
     pub by_default: bool,

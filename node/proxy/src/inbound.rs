@@ -3,10 +3,11 @@
 
 mod open_connections;
 
-use std::{io, sync::Arc};
+use std::{io, num::NonZeroU16, sync::Arc};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::{
+    address::Address,
     log,
     network::relay::{BoxedRelayStream, RelayListener},
     tls::mesh::MeshPeer,
@@ -58,7 +59,8 @@ impl Inbound {
         metrics: Arc<ProxyMetrics>,
         health: Arc<Health>,
     ) -> Arc<Self> {
-        let destination = Destination { service: service.clone(), is_http: http.is_some() };
+        let port = Address::split(&to).port().and_then(NonZeroU16::new);
+        let destination = Destination { service: service.clone(), port, is_http: http.is_some() };
         let connections = OpenConnections::new(agent.clone(), destination);
 
         Arc::new(Self { agent, service, to, application, http, connections, metrics, health })

@@ -265,7 +265,7 @@ impl Proxy {
     }
 
     fn start_http(&mut self, service: &Name, port: u16) -> Arc<HttpPort> {
-        let report = Arc::new(RequestReport::new(self.agent.clone(), service.clone()));
+        let report = Arc::new(RequestReport::new(self.agent.clone(), service.clone(), port));
         self.tasks.spawn(report.clone().run());
         self.request_report = Some(report.clone());
 

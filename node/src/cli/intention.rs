@@ -36,7 +36,7 @@ pub enum IntentionCommand {
     Check(PairArgs),
     /// List the intentions that apply to connections to a service, in order of precedence
     Match {
-        /// Name of the service
+        /// Name of the service, or one of its ports as SERVICE:PORT
         #[arg(value_name = "SERVICE")]
         service: String,
         /// List the intentions for connections from the service instead
@@ -52,6 +52,9 @@ pub enum IntentionCommand {
         /// Files in HCL or JSON, each with one config entry or a JSON list of entries; `-` reads standard input
         #[arg(value_name = "FILE", required = true)]
         files: Vec<PathBuf>,
+        /// Restrict a port although an older agent then denies its whole service
+        #[arg(long)]
+        force: bool,
     },
     /// Show which intention decides a connection or request, and which other intentions it overrides
     Explain(ExplainArgs),
@@ -66,7 +69,7 @@ pub struct PairArgs {
     /// service
     #[arg(value_name = "SOURCE")]
     pub source: String,
-    /// Destination service. In an intention, `*` matches every service
+    /// Destination service, or one of its ports as SERVICE:PORT. In an intention, `*` matches every service
     #[arg(value_name = "DESTINATION")]
     pub destination: String,
 }
@@ -90,6 +93,9 @@ pub struct CreateArgs {
     /// Human-readable description
     #[arg(long, default_value = "")]
     pub description: String,
+    /// Restrict a port although an older agent then denies its whole service
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// The arguments of `carrack intention explain`.
@@ -124,7 +130,7 @@ impl IntentionCommand {
                 }
             }
             Self::Delete(pair) => pair.delete(client, output).await,
-            Self::Apply { files } => apply(files, client, output).await,
+            Self::Apply { files, force } => apply(files, *force, client, output).await,
             Self::Explain(arguments) => arguments.run(client, output).await,
             Self::Suggest(arguments) => arguments.run(client, output).await,
         }
@@ -188,7 +194,7 @@ const fn decision_label(is_allowed: bool) -> &'static str {
 impl CreateArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let request = self.pair.select(WRITE_INTENTION.with_body(&self.body()?));
-        let written = client.send(request.flag("keep-id", true)).await?;
+        let written = client.send(request.flag("keep-id", true).flag("force", self.force)).await?;
         for warning in written.header_warnings() {
             output.note(&warning.message);
         }
@@ -274,7 +280,7 @@ async fn list_matching(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let by = if is_by_source { "source" } else { "destination" };
-    let request = MATCH_INTENTIONS.request().query("by", by).query("name", service);
+    let request = MATCH_INTENTIONS.request().query("by", by).query("name", service).flag("all-ports", true);
     let mut matches: BTreeMap<String, Vec<Preserved<IntentionEntry>>> = client.send_as(request).await?.value;
     let intentions = matches.remove(service).unwrap_or_default();
 

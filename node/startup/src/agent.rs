@@ -28,7 +28,7 @@ use carrack_api::{
     http::{agent_api, agent_api::AgentApiState, serve},
     socket::{Socket, SocketLogins, callers::CallerAuthentication},
 };
-use carrack_authority::x509::signature_cache::SignatureCache;
+use carrack_authority::{id::FeatureLevel, x509::signature_cache::SignatureCache};
 use carrack_base::{
     config::{
         agent::{AgentFiles, SocketSettings},
@@ -94,6 +94,8 @@ pub struct AgentPorts {
     pub open_files: OpenFileLimit,
     /// Opens the data directory, which holds the agent's key.
     pub open_storage: OpenStorageBackend,
+    /// The feature level that the agent reports. The simulator lowers it to stand in for an older release.
+    pub supports: FeatureLevel,
 }
 
 impl AgentPorts {
@@ -107,6 +109,7 @@ impl AgentPorts {
             sockets: Arc::new(UnixSockets),
             open_files: OpenFileLimit::for_process(),
             open_storage: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
+            supports: FeatureLevel::SUPPORTED,
         }
     }
 }
@@ -267,7 +270,7 @@ impl Agent {
             metrics.clone(),
             contacts.clone(),
         );
-        let link = Arc::new(link.with_node(&identity.node, options.servers.clone()));
+        let link = Arc::new(link.with_node(&identity.node, options.servers.clone()).with_level(ports.supports));
 
         let source = RemoteLeafSource {
             identity: identity.clone(),

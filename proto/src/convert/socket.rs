@@ -1,9 +1,6 @@
 //! Protobuf conversions for the HTTP rules that an agent sends to `carrack proxy`.
 
-use carrack_authority::{
-    access::intention::{ClientId, RequestRules},
-    spiffe::Name,
-};
+use carrack_authority::access::intention::{ClientId, RequestRules, ServicePort};
 
 use super::{
     agent::{default_policy_from_wire, default_policy_to_wire, intentions_from_wire, intentions_to_wire},
@@ -18,12 +15,16 @@ pub fn rules_to_wire(rules: &RequestRules) -> HttpRules {
     }
 }
 
-/// Decodes the rules for the requests of `client` to `service`.
-pub fn rules_from_wire(rules: HttpRules, client: &ClientId, service: &Name) -> Result<RequestRules, MalformedMessage> {
+/// Decodes the rules for the requests of `client` to `destination`.
+pub fn rules_from_wire(
+    rules: HttpRules,
+    client: &ClientId,
+    destination: &ServicePort,
+) -> Result<RequestRules, MalformedMessage> {
     let default = agent::DefaultPolicy::try_from(rules.default_policy);
     let default = default.map_err(|error| malformed_field("default policy", error))?;
     let intentions = intentions_from_wire(&agent::Intentions { intentions: rules.intentions })?;
 
-    RequestRules::new(&intentions, client, service, default_policy_from_wire(default))
+    RequestRules::new(&intentions, client, destination, default_policy_from_wire(default))
         .ok_or_else(|| malformed_field("HTTP rules", "no intention matches the client and the service"))
 }

@@ -10,7 +10,10 @@ use std::{
 use carrack_agent::{
     catalog::Registry, enroll::agent_token::AgentTokenText, leaf_cache::LeafCache, state_cache::StateCache,
 };
-use carrack_authority::{id::KeyId, spiffe::Name};
+use carrack_authority::{
+    id::{FeatureLevel, KeyId},
+    spiffe::Name,
+};
 use carrack_base::{
     config::agent::SocketSettings, data_directory::StorageBackend, open_files::OpenFileLimit,
     telemetry::metrics::Metrics,
@@ -38,6 +41,7 @@ use crate::{
         registry::KeyRegistry,
     },
     disk::Disk,
+    scenario::composed::OLDER_LEVEL,
     trace::{EventDetail, Kind, ProcessLifecycle},
     workloads::{self, sidecars},
 };
@@ -428,6 +432,7 @@ impl AgentHost {
             sockets: Arc::new(self.sockets.clone()),
             open_files: OpenFileLimit::UNLIMITED,
             open_storage: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
+            supports: if shared.scenario.is_older_agent(&self.name) { OLDER_LEVEL } else { FeatureLevel::SUPPORTED },
         }
     }
 

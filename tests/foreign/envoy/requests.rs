@@ -79,6 +79,23 @@ fn host_rules_match_and_path_parameters_bypass_no_rule() {
 }
 
 #[test]
+fn envoy_passes_the_applications_port_in_both_modes() {
+    let mesh = Mesh::form();
+    let application = http_program(free_address(), "hello");
+    let port = format!("web:{}", application.port());
+    mesh.run(&["intention", "create", "--allow", "api", &port]);
+
+    let webs = ["http", "tcp"].map(|protocol| mesh.web(&application.to_string(), &["--protocol", protocol]));
+    let (_api, upstreams) = mesh.api([("web", &webs[0].1), ("web", &webs[1].1)]);
+    upstreams.into_iter().for_each(|upstream| wait_for_status(upstream, 200));
+
+    mesh.run(&["intention", "create", "--deny", "api", &port]);
+    mesh.run(&["intention", "create", "--allow", "api", "web"]);
+    wait_for_status(upstreams[0], 403);
+    assert!(get(upstreams[1]).is_err());
+}
+
+#[test]
 fn envoy_returns_503_while_the_agent_restarts() {
     let mut mesh = Mesh::form();
     mesh.run(&["intention", "create", "--allow", "api", "web"]);

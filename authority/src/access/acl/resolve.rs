@@ -135,6 +135,7 @@ impl Authorizer {
     pub fn intention_read(&self, destination: &Party) -> bool {
         match destination {
             Party::Service(name) => self.allows(Resource::Intention, name.namespace(), name.local(), Access::Read),
+            Party::Port(port) => self.intention_read(&Party::Service(port.service().clone())),
             // An ACL rule cannot name a full SPIFFE ID.
             Party::Account(_) | Party::Foreign(_) => {
                 self.allows_all(Resource::Intention, NamespaceScope::Every, Access::Read)
@@ -148,6 +149,7 @@ impl Authorizer {
     pub fn intention_write(&self, destination: &Party) -> bool {
         match destination {
             Party::Service(name) => self.allows(Resource::Intention, name.namespace(), name.local(), Access::Write),
+            Party::Port(port) => self.intention_write(&Party::Service(port.service().clone())),
             wide => self.allows_all(Resource::Intention, NamespaceScope::from_party(wide), Access::Write),
         }
     }
@@ -408,9 +410,12 @@ impl<'a> NamespaceScope<'a> {
     fn from_party(party: &'a Party) -> Self {
         match party {
             Party::Everywhere => Self::Every,
-            Party::Service(_) | Party::Any | Party::AllOf(_) | Party::Account(_) | Party::Foreign(_) => {
-                Self::Single(party.namespace())
-            }
+            Party::Service(_)
+            | Party::Any
+            | Party::AllOf(_)
+            | Party::Account(_)
+            | Party::Foreign(_)
+            | Party::Port(_) => Self::Single(party.namespace()),
         }
     }
 }

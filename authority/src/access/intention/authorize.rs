@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClientId, Decider, DefaultPolicy, Intention, Request, Source, decide};
+use super::{ClientId, Decider, DefaultPolicy, Intention, Request, Source, Target, decide};
 use crate::{
     id::{KeyId, Serial},
     key::Der,
     revocation::{Revocation, RevokedIssuer, RevokedIssuers},
-    spiffe::{Name, SpiffeId, SpiffePath, SpiffeUri, TrustDomain},
+    spiffe::{SpiffeId, SpiffePath, SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::{
         CertificateFacts,
@@ -21,8 +21,7 @@ use crate::{
 /// A connection to authorize.
 #[derive(Clone, Copy, Debug)]
 pub struct Connection<'a> {
-    /// The destination service.
-    pub target: &'a Name,
+    pub target: Target<'a>,
     /// The identity in the client's certificate.
     pub client: &'a ClientId,
     /// The serial number of the client's certificate.
@@ -353,6 +352,7 @@ mod tests {
     use std::sync::{Arc, LazyLock};
 
     use super::*;
+    use crate::spiffe::Name;
     use crate::{
         access::intention::{Action, Effect, Party},
         id::Revision,
@@ -393,8 +393,13 @@ mod tests {
     fn authorize_client(client: &str, revocation: Option<&Revocation>) -> AuthorizationResult {
         let target = name("db");
         let client = ClientId::parse(client, &trust_domain()).unwrap();
-        let connection =
-            Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
+        let connection = Connection {
+            target: Target::from(&target),
+            client: &client,
+            serial: None,
+            certificate: None,
+            request: None,
+        };
 
         let trust_domain = "example.org".parse().unwrap();
         let default = DefaultPolicy::Acl(Action::Deny);
@@ -471,7 +476,7 @@ mod tests {
             let client = ClientId::parse(&facts.uris[0], &trust_domain()).unwrap();
             let presented = PresentedCertificate { der: leaf, facts, intermediates, is_whole_chain: false };
             let connection = Connection {
-                target: &target,
+                target: Target::from(&target),
                 client: &client,
                 serial: None,
                 certificate: Some(&presented),
@@ -567,8 +572,13 @@ mod tests {
         let authorize_client = |source: &str, client: &str, default: Action| {
             let target = name("db");
             let client = ClientId::parse(client, &trust_domain()).unwrap();
-            let connection =
-                Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
+            let connection = Connection {
+                target: Target::from(&target),
+                client: &client,
+                serial: None,
+                certificate: None,
+                request: None,
+            };
             let trust_domain = "example.org".parse().unwrap();
             let revoked_issuers = RevokedIssuers::default();
             let context = AuthorizationContext {

@@ -15,8 +15,10 @@ pub const INTENTION_BYTES_MAX: usize = 64 * 1024;
 /// sources. Larger destinations must be written one source at a time.
 pub const SERVICE_INTENTIONS_BYTES_MAX: usize = 256 * 1024;
 /// Maximum total size of one destination's intentions: four times the size of 10,000 simple sources. Agents receive a
-/// destination's intentions in one piece.
+/// service's intentions in one piece, so its ports share this limit with it.
 pub const DESTINATION_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum number of a service's ports that have intentions. A connection without a port is checked against all of them.
+pub const PORTS_MAX: usize = 64;
 /// Maximum length of a description, as in Consul.
 pub const DESCRIPTION_BYTES_MAX: usize = 512;
 /// Maximum number of `Meta` pairs, as in Consul.

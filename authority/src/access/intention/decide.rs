@@ -4,16 +4,17 @@
 //! The matching intention with the highest precedence wins, and deny beats allow at equal precedence. In an L7
 //! intention, the first permission that matches the request wins, or else the default policy. An L7 intention denies a
 //! missing or ambiguous request. A path that servers resolve differently must be allowed in every interpretation.
+//! A connection whose port is unknown must be allowed on every port.
 
-use std::{fmt, iter};
+use std::{collections::BTreeSet, fmt, iter};
 
 use super::{
-    Action, AmbiguousRequest, Effect, Intention, Pattern, Permission, Request, Source,
+    Action, AmbiguousRequest, Effect, Intention, Pattern, Permission, Request, Source, Target,
     interpretations::host_spellings,
     permission::{HeaderTest, PathTest, ValueTest},
     request::{HOST, RequestParts},
 };
-use crate::{spiffe::Name, text::redacted::Redacted};
+use crate::text::redacted::Redacted;
 
 /// The policy that applies if no intention matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,15 +158,38 @@ impl L7Verdict {
 
 /// Decides whether `source` may reach `destination`. Intentions that do not match both are ignored, and the order of
 /// `intentions` does not matter.
-pub fn decide<'a>(
+pub fn decide<'a, 'b>(
     intentions: impl IntoIterator<Item = &'a Intention>,
     source: &Source<'_>,
-    destination: &Name,
+    destination: impl Into<Target<'b>>,
     request: Option<&Request>,
     default: DefaultPolicy,
 ) -> Decision<'a> {
+    let Target { service, port } = destination.into();
     let default = source.default_policy(default);
-    let intentions = intentions.into_iter().filter(|intention| intention.applies_to(source, destination));
+    let matching = Vec::from_iter(intentions.into_iter().filter(|intention| intention.applies_to(source, service)));
+    let decide_port = |port| {
+        let covering = matching.iter().copied().filter(|intention| intention.covers_port(port));
+        decide_among(covering, request, default)
+    };
+
+    let decision = decide_port(port);
+    if port.is_some() || !decision.is_allowed {
+        return decision;
+    }
+
+    // The connection may be for any port.
+    let named_ports = BTreeSet::from_iter(matching.iter().filter_map(|intention| intention.destination.port()));
+    let denial = named_ports.into_iter().map(|port| decide_port(Some(port))).find(|decision| !decision.is_allowed);
+    denial.unwrap_or(decision)
+}
+
+/// Decides by precedence among intentions that all apply.
+fn decide_among<'a>(
+    intentions: impl Iterator<Item = &'a Intention>,
+    request: Option<&Request>,
+    default: DefaultPolicy,
+) -> Decision<'a> {
     let evaluated = intentions.map(|intention| (intention, evaluate_intention(intention, request, default)));
     let mut evaluated: Vec<_> = evaluated.collect();
 

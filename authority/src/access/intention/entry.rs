@@ -1,7 +1,7 @@
 //! The stored form of an intention: the rule for one source and one destination. Each source is stored separately, so a
 //! write changes only one record.
 
-use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, fmt, num::NonZeroU16, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use sha2::{Digest as _, Sha256};
@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::{
     permission::{JwtRequirement, Permission},
+    port::ServicePort,
     source::{SCHEME, ServiceAccountId, Source},
 };
 use crate::{
@@ -38,12 +39,14 @@ pub enum Party {
     Account(ServiceAccountId),
     /// Any other full SPIFFE ID, which belongs to a federated trust domain. Valid only as a source.
     Foreign(SpiffeUri),
+    /// One port of a service: `web:9090`. Valid only as a destination.
+    Port(ServicePort),
 }
 
 impl Ord for Party {
     fn cmp(&self, other: &Self) -> Ordering {
         let rank = |party: &Self| match party {
-            Self::Service(_) | Self::Account(_) | Self::Foreign(_) => 0,
+            Self::Service(_) | Self::Account(_) | Self::Foreign(_) | Self::Port(_) => 0,
             Self::Any => 1,
             Self::AllOf(_) => 2,
             Self::Everywhere => 3,
@@ -125,7 +128,21 @@ impl Party {
             Self::Everywhere => EVERYWHERE,
             Self::Account(account) => account.as_str(),
             Self::Foreign(id) => id.as_str(),
+            Self::Port(port) => port.as_str(),
         }
+    }
+
+    /// Returns the service, if this names exactly one service or one of its ports.
+    pub fn service(&self) -> Option<&Name> {
+        match self {
+            Self::Service(name) => Some(name),
+            Self::Port(port) => Some(port.service()),
+            Self::Any | Self::AllOf(_) | Self::Everywhere | Self::Account(_) | Self::Foreign(_) => None,
+        }
+    }
+
+    pub fn port(&self) -> Option<NonZeroU16> {
+        if let Self::Port(port) = self { Some(port.port()) } else { None }
     }
 
     /// Returns the namespace or `*`. A full SPIFFE ID counts as being in `default`.
@@ -136,7 +153,7 @@ impl Party {
         self.as_str().split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace)
     }
 
-    /// Returns the name without its namespace, `*`, or the full SPIFFE ID.
+    /// Returns the name without its namespace but with its port, `*`, or the full SPIFFE ID.
     pub fn name(&self) -> &str {
         if self.is_full_id() {
             return self.as_str();
@@ -154,16 +171,16 @@ impl Party {
             Self::Service(name) => name == service,
             Self::Any | Self::AllOf(_) => self.namespace() == service.namespace(),
             Self::Everywhere => true,
-            Self::Account(_) | Self::Foreign(_) => false,
+            Self::Account(_) | Self::Foreign(_) | Self::Port(_) => false,
         }
     }
 
     /// Returns whether this intention destination matches `service`. As in Consul, destinations are case-insensitive,
-    /// so `Pay` and `pay` are the same.
+    /// so `Pay` and `pay` are the same. A port matches its service.
     pub fn matches_destination(&self, service: &Name) -> bool {
-        match self {
-            Self::Service(name) => name.as_str().eq_ignore_ascii_case(service.as_str()),
-            other => other.contains(service),
+        match self.service() {
+            Some(name) => name.as_str().eq_ignore_ascii_case(service.as_str()),
+            None => self.contains(service),
         }
     }
 
@@ -301,7 +318,7 @@ impl Intention {
         self.jwt.is_some() || self.permissions().iter().any(|permission| permission.jwt.is_some())
     }
 
-    /// Returns whether the intention matches both `source` and `destination`.
+    /// Returns whether the intention matches both `source` and `destination`, on any port.
     pub fn applies_to(&self, source: &Source<'_>, destination: &Name) -> bool {
         source.is_matched_by(&self.source) && self.destination.matches_destination(destination)
     }

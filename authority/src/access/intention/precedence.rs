@@ -1,4 +1,4 @@
-//! The precedence of intentions, following Consul's precedence table.
+//! The precedence of intentions, following Consul's precedence table. A port ranks above all of that table.
 
 use std::cmp::Reverse;
 
@@ -11,6 +11,7 @@ const fn precedence(destination: &Party, source: &Party) -> u8 {
 
 const fn exactness(party: &Party) -> u8 {
     match party {
+        Party::Port(_) => 3,
         Party::Service(_) | Party::Account(_) | Party::Foreign(_) => 2,
         Party::Any | Party::AllOf(_) => 1,
         Party::Everywhere => 0,

@@ -1,10 +1,9 @@
-//! The HTTP rules that apply to one client of one service. An agent selects them once per connection, and
+//! The HTTP rules that apply to one client of one port. An agent selects them once per connection, and
 //! `carrack proxy` evaluates them for each request.
 
 use std::collections::BTreeSet;
 
-use super::{ClientId, DefaultPolicy, Intention, Request, decide};
-use crate::spiffe::Name;
+use super::{ClientId, DefaultPolicy, Intention, Request, ServicePort, Target, decide};
 
 /// The intentions that decide the requests of a client, with the default policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,7 +11,7 @@ pub struct RequestRules {
     /// Never empty. All have the same precedence.
     intentions: Vec<Intention>,
     client: ClientId,
-    destination: Name,
+    destination: ServicePort,
     default: DefaultPolicy,
     /// The names of the headers that any permission tests, in lowercase.
     tested_headers: BTreeSet<String>,
@@ -37,12 +36,14 @@ impl RequestRules {
     pub fn new<'a>(
         intentions: impl IntoIterator<Item = &'a Intention>,
         client: &ClientId,
-        destination: &Name,
+        destination: &ServicePort,
         default: DefaultPolicy,
     ) -> Option<Self> {
         let source = client.source()?;
         let mut matching = Vec::from_iter(intentions);
-        matching.retain(|intention| intention.applies_to(&source, destination));
+        matching.retain(|intention| {
+            intention.applies_to(&source, destination.service()) && intention.covers_port(Some(destination.port()))
+        });
 
         let highest = matching.iter().map(|intention| intention.precedence()).max()?;
         matching.retain(|intention| intention.precedence() == highest);
@@ -80,7 +81,8 @@ impl RequestRules {
         }
 
         let source = self.client.source().ok_or_else(|| RequestDenial::NoSource { client: self.client.to_string() })?;
-        let decision = decide(&self.intentions, &source, &self.destination, Some(request), self.default);
+        let target = Target { service: self.destination.service(), port: Some(self.destination.port()) };
+        let decision = decide(&self.intentions, &source, target, Some(request), self.default);
         if decision.is_allowed {
             return Ok(());
         }
@@ -100,6 +102,7 @@ mod tests {
             permission::{JwtRequirement, PathTest},
         },
         id::Revision,
+        spiffe::Name,
         time::Timestamp,
     };
 
@@ -126,7 +129,7 @@ mod tests {
 
     fn check(intentions: &[Intention]) -> Option<Result<(), RequestDenial>> {
         let client = ClientId::parse("spiffe://a.test/ns/default/dc/dc1/svc/api", &"a.test".parse().unwrap()).unwrap();
-        let web = Name::parse("service", "web").unwrap();
+        let web = ServicePort::new(&Name::parse("service", "web").unwrap(), 80.try_into().unwrap());
 
         let rules = RequestRules::new(intentions, &client, &web, DefaultPolicy::Intentions(Action::Allow))?;
         Some(rules.check(&Request::new("GET", "/", [], VerifiedClaims::default())))

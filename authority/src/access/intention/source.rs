@@ -60,7 +60,7 @@ impl<'a> Source<'a> {
         match party {
             Party::Service(name) => Some(Self::Service(name)),
             Party::Account(_) | Party::Foreign(_) => Some(Self::FullId(party.clone())),
-            Party::Any | Party::AllOf(_) | Party::Everywhere => None,
+            Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Port(_) => None,
         }
     }
 

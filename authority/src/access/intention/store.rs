@@ -9,8 +9,8 @@ use std::{iter, ops::Bound, sync::Arc};
 use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
-use super::{Intention, IntentionKey, Party, Source};
-use crate::{access::acl::namespace::NamespaceCounts, spiffe::Name};
+use super::{Action, Effect, Intention, IntentionKey, Party, Source};
+use crate::{access::acl::namespace::NamespaceCounts, id::FeatureLevel, spiffe::Name};
 
 /// All intentions of a datacenter. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,8 @@ pub struct Intentions {
     by_destination: OrdMap<Party, Destination>,
     /// The destinations that contain uppercase letters, indexed by their lowercase form.
     capitals: OrdMap<Party, OrdSet<Party>>,
+    /// The destinations that are ports, indexed by their service's name in lowercase.
+    ports: OrdMap<Name, OrdSet<Party>>,
     destinations_of: OrdMap<Party, OrdSet<Party>>,
     pub(crate) by_key: OrdMap<IntentionKey, Arc<Intention>>,
     by_legacy_id: OrdMap<Uuid, IntentionKey>,
@@ -51,6 +53,10 @@ impl Intentions {
             self.capitals.entry(lowercase).or_default().insert(destination.clone());
         }
 
+        if let Party::Port(port) = &destination {
+            self.ports.entry(port.service().clone()).or_default().insert(destination.clone());
+        }
+
         let entry = self.by_destination.entry(destination).or_default();
         entry.bytes += intention.bytes();
         entry.by_source.insert(source, intention);
@@ -69,6 +75,7 @@ impl Intentions {
             if entry.by_source.is_empty() {
                 self.by_destination.remove(destination);
                 self.forget_capitals(destination);
+                self.forget_port(destination);
             }
         }
 
@@ -96,6 +103,51 @@ impl Intentions {
                 self.capitals.remove(&lowercase);
             }
         }
+    }
+
+    fn forget_port(&mut self, destination: &Party) {
+        let Party::Port(port) = destination else { return };
+        let Some(ports) = self.ports.get_mut(port.service()) else { return };
+
+        ports.remove(destination);
+        if ports.is_empty() {
+            self.ports.remove(port.service());
+        }
+    }
+
+    /// Returns the ports of `service` that have intentions.
+    pub fn ports_of<'a>(&'a self, service: &Name) -> impl Iterator<Item = &'a Party> + Clone + use<'a> {
+        let ports = self.ports.get(&service.to_lowercase());
+        Vec::from_iter(ports.into_iter().flatten()).into_iter()
+    }
+
+    /// Returns an intention that restricts a port of `service`, if there is one.
+    pub fn port_restriction(&self, service: &Name) -> Option<&Arc<Intention>> {
+        self.ports_of(service).flat_map(|port| self.for_destination(port)).find(|intention| intention.restricts_port())
+    }
+
+    /// Returns each service with a restricted port, and one of the intentions that restrict it.
+    pub fn port_restrictions(&self) -> impl Iterator<Item = (&Name, &Arc<Intention>)> {
+        self.ports.keys().filter_map(|service| Some((service, self.port_restriction(service)?)))
+    }
+
+    /// Returns the intentions for a datacenter at `level`, which does not know ports. They deny every client of a
+    /// service with a restricted port.
+    pub(crate) fn with_restricted_services_denied(&self, level: FeatureLevel) -> Self {
+        let mut denied = self.clone();
+
+        for (service, restriction) in self.port_restrictions() {
+            let destination = self.stored_spelling(&Party::Service(service.clone()));
+            for intention in self.for_config_entry(&destination) {
+                denied.put(Arc::new(Intention { effect: Effect::Action(Action::Deny), ..Intention::clone(intention) }));
+            }
+
+            let denial = restriction.to_service_denial(&destination, level);
+            if self.find_by_key(denial.key()).is_none() {
+                denied.put(Arc::new(denial));
+            }
+        }
+        denied
     }
 
     /// Returns every spelling (upper- and lowercase variant) under which `destination` may be stored, starting with the
@@ -179,15 +231,19 @@ impl Intentions {
         self.by_destination.keys()
     }
 
-    /// Returns the intentions that can apply to a connection to `destination`, in order of precedence: its own first,
-    /// then those with a wildcard destination.
+    /// Returns the intentions that can apply to a connection to `destination`, in order of precedence: those of its
+    /// ports first, then its own, then those with a wildcard destination.
     pub fn matching_destination<'a>(
         &'a self,
         destination: &Name,
     ) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
         let [own, wildcard, everywhere] = Party::matching(destination);
-        self.for_config_entry(&own)
+        let mut of_ports = Vec::from_iter(self.ports_of(destination).flat_map(|port| self.for_destination(port)));
+        of_ports.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+
+        of_ports
             .into_iter()
+            .chain(self.for_config_entry(&own))
             .chain(self.for_destination(&wildcard))
             .chain(self.for_destination(&everywhere))
     }
@@ -205,7 +261,8 @@ impl Intentions {
     }
 
     /// Returns the intentions that match both `source` and `destination`, in order of precedence. They are all that
-    /// [`decide`](super::decide) needs, and there are at most nine per stored spelling of the destination.
+    /// [`decide`](super::decide) needs, and there are at most nine per stored spelling of the destination, and three per
+    /// port.
     pub fn matching<'a>(
         &'a self,
         source: &Source<'_>,
@@ -213,6 +270,10 @@ impl Intentions {
     ) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
         let sources = source.parties();
         let [own, wildcard, everywhere] = Party::matching(destination);
+
+        let ports = self.ports_of(destination);
+        let of_ports =
+            sources.clone().flat_map(move |source| ports.clone().filter_map(move |port| self.exact(port, &source)));
 
         let names = self.spellings(&own);
         let own = sources.clone().flat_map(move |source| {
@@ -223,7 +284,7 @@ impl Intentions {
         let wildcard = [wildcard, everywhere]
             .into_iter()
             .flat_map(move |destination| sources.clone().filter_map(move |source| self.exact(&destination, &source)));
-        own.chain(wildcard)
+        of_ports.chain(own).chain(wildcard)
     }
 
     /// Returns all intentions, grouped by destination and then in order of precedence.

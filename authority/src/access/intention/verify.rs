@@ -4,11 +4,12 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    num::NonZeroU16,
 };
 
 use super::{
     Action, Effect, EntryDraft, HeaderDraft, HttpDraft, Intention, JwtDraft, Party, Pattern, Permission,
-    PermissionDraft, SourceDraft, bounds,
+    PermissionDraft, ServicePort, SourceDraft, bounds,
     canonical::{canonical_path, is_token},
     entry::WILDCARD,
     permission::{HeaderTest, Method, PathTest, ValueTest},
@@ -41,7 +42,7 @@ impl EntryDraft {
         if self.name.is_empty() {
             return bad("Name is required");
         }
-        let destination = party(&self.name, &self.namespace, DEFAULT_NAMESPACE)?;
+        let destination = destination_party(&self.name, &self.namespace, DEFAULT_NAMESPACE)?;
         default_only("Partition", &self.partition)?;
         self.jwt.as_ref().map_or(Ok(()), check_jwt)?;
         check_meta("Meta", &self.meta)?;
@@ -337,6 +338,22 @@ fn source_party(text: &str, namespace: &str, fallback_namespace: &str) -> Result
     }
 }
 
+/// Parses a destination, which may also be `SERVICE:PORT`.
+fn destination_party(text: &str, namespace: &str, fallback_namespace: &str) -> Result<Party, BadIntention> {
+    let Some((name, port)) = text.rsplit_once(':').filter(|_| !text.starts_with(SCHEME)) else {
+        return party(text, namespace, fallback_namespace);
+    };
+
+    // One port has one spelling, so that tools find the config entry under the name that they have written.
+    let Some(port) = port.parse::<NonZeroU16>().ok().filter(|number| number.to_string() == port) else {
+        return bad("Name: the text after `:` must be a port number from 1 to 65535, as in `web:9090`");
+    };
+    let Party::Service(service) = party(name, namespace, fallback_namespace)? else {
+        return bad("Name: a wildcard cannot have a port: name one service, as in `web:9090`");
+    };
+    Ok(Party::Port(ServicePort::new(&service, port)))
+}
+
 /// Parses a service name or wildcard. `text` may include the namespace, as in `team-a/web`.
 fn party(text: &str, namespace: &str, fallback_namespace: &str) -> Result<Party, BadIntention> {
     if text.starts_with(SCHEME) {
@@ -418,19 +435,28 @@ fn check_meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), BadInt
     Ok(())
 }
 
-/// Parses a source or destination from a URL path or query. The accepted forms are `name` (in the request's namespace),
+/// Parses a name from a URL path or query with `parse`. The accepted forms are `name` (in the request's namespace),
 /// `namespace/name` and `default/namespace/name`.
-pub fn parse_party_param(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
+fn parse_param(
+    text: &str,
+    namespace: &Name,
+    parse: fn(&str, &str, &str) -> Result<Party, BadIntention>,
+) -> Result<Party, BadIntention> {
     let parts: Vec<&str> = text.split('/').collect();
     match parts.as_slice() {
-        [name] => party(name, "", namespace.as_str()),
-        [namespace, name] => party(name, namespace, DEFAULT_NAMESPACE),
+        [name] => parse(name, "", namespace.as_str()),
+        [namespace, name] => parse(name, namespace, DEFAULT_NAMESPACE),
         [partition, namespace, name] => {
             default_only("Partition", partition)?;
-            party(name, namespace, DEFAULT_NAMESPACE)
+            parse(name, namespace, DEFAULT_NAMESPACE)
         }
         _ => bad(format!("\"{}\" is not a valid service name: expected NAME or NAMESPACE/NAME", Redacted::new(text))),
     }
+}
+
+/// Parses a destination from a URL path or query. Unlike a source, it may have a port.
+pub fn parse_destination_param(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
+    parse_param(text, namespace, destination_party)
 }
 
 /// Parses a source from a URL path or query. Unlike a destination, it may be a full SPIFFE ID.
@@ -438,15 +464,15 @@ pub fn parse_source_param(text: &str, namespace: &Name) -> Result<Party, BadInte
     if text.starts_with(SCHEME) {
         source_party(text, "", namespace.as_str())
     } else {
-        parse_party_param(text, namespace)
+        parse_param(text, namespace, party)
     }
 }
 
 /// Parses a service name from a URL path or query, and rejects wildcards.
 pub fn parse_service_param(text: &str, namespace: &Name) -> Result<Name, BadIntention> {
-    match parse_party_param(text, namespace)? {
+    match parse_param(text, namespace, party)? {
         Party::Service(name) => Ok(name),
-        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => {
+        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) | Party::Port(_) => {
             bad("Name: wildcard character '*' cannot be used here: specify a single service")
         }
     }

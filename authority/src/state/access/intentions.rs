@@ -7,11 +7,11 @@ use super::AccessState;
 use crate::{
     access::intention::{
         Effect, Intention, IntentionKey, Intentions, OWN_FULL_ID, Party,
-        bounds::{self, DESTINATION_BYTES_MAX, INTENTIONS_MAX, SERVICE_INTENTIONS_BYTES_MAX},
+        bounds::{self, DESTINATION_BYTES_MAX, INTENTIONS_MAX, PORTS_MAX, SERVICE_INTENTIONS_BYTES_MAX},
     },
     federation::{Page, Table},
-    id::Revision,
-    levels::{FOREIGN_SOURCES, SOURCE_ORDER},
+    id::{FeatureLevel, Revision},
+    levels::{FOREIGN_SOURCES, PORT_INTENTIONS, SOURCE_ORDER},
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, ClusterState, FederationState, Revisions, apply_context::ChangedDestination, check},
 };
@@ -109,6 +109,7 @@ impl AccessState {
         self.check_expected(revisions, destination, expected)?;
         let added = put.iter().filter(|intention| intention.modified == Revision::default()).count();
         check::at_most("intentions", self.intentions.count() + added - removed.len(), INTENTIONS_MAX)?;
+        self.check_service_size(destination, intentions.iter().map(Intention::bytes).sum())?;
         for intention in &put {
             if intention.modified == change.revision() {
                 return Err(change.same_entry_conflict(describe_intention(intention)));
@@ -156,7 +157,23 @@ impl AccessState {
         intention: &Intention,
     ) -> Result<(), Rejection> {
         self.check_full_id(cluster, federation, &intention.source)?;
+        self.check_port(cluster, federation, &intention.destination)?;
         self.check_namespaces_of([&intention.destination, &intention.source])
+    }
+
+    /// Checks a destination that is a port. An older datacenter would deny the port's whole service.
+    fn check_port(
+        &self,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        destination: &Party,
+    ) -> Result<(), Rejection> {
+        let Party::Port(port) = destination else { return Ok(()) };
+        cluster.require(PORT_INTENTIONS)?;
+        cluster.require_datacenters(federation, PORT_INTENTIONS)?;
+
+        let other_ports = self.intentions.ports_of(port.service()).filter(|other| *other != destination).count();
+        check::has_capacity("ports of one service with intentions", other_ports, PORTS_MAX)
     }
 
     /// Checks a source that is a full SPIFFE ID. It must name a service account in the local trust domain, or any
@@ -267,7 +284,21 @@ impl AccessState {
         let former = self.intentions.exact(&intention.destination, &intention.source);
         let others = self.intentions.bytes_of_destination(&intention.destination);
         let others = others - former.map_or(0, |former| former.bytes());
-        check::at_most("bytes in the intentions of one destination", others + intention.bytes(), DESTINATION_BYTES_MAX)
+        self.check_service_size(&intention.destination, others + intention.bytes())
+    }
+
+    /// Checks that `destination` can have `bytes` of intentions. A service and its ports share one limit.
+    fn check_service_size(&self, destination: &Party, bytes: usize) -> Result<(), Rejection> {
+        let mut related = Vec::new();
+        if let Some(service) = destination.service() {
+            related.extend(self.intentions.ports_of(service).filter(|port| *port != destination).cloned());
+        }
+        if let Party::Port(port) = destination {
+            related.push(self.intentions.stored_spelling(&Party::Service(port.service().clone())));
+        }
+
+        let related_bytes: usize = related.iter().map(|other| self.intentions.bytes_of_destination(other)).sum();
+        check::at_most("bytes in the intentions of one destination", related_bytes + bytes, DESTINATION_BYTES_MAX)
     }
 
     fn write_intention(&mut self, change: &mut ApplyContext, mut intention: Intention) {
@@ -303,12 +334,24 @@ impl AccessState {
 
     /// Notifies a destination's watchers and updates its revision.
     fn touch_intentions_of(&self, change: &mut ApplyContext, destination: &Party) {
+        // A service's ports share the revision of its name in lowercase, which must therefore outlive its own intentions.
+        let (owner, has_ports) = match destination.service() {
+            Some(service) => (&Party::Service(service.clone()), self.intentions.ports_of(service).next().is_some()),
+            None => (destination, false),
+        };
+        let (exact_key, any_case_key) = (WatchKey::for_exact_destination(owner), WatchKey::for_destination(owner));
+
         change.touch_destination(ChangedDestination {
-            exact_key: WatchKey::for_exact_destination(destination),
-            has_intentions: self.intentions.has_destination(destination),
-            any_case_key: WatchKey::for_destination(destination),
-            has_intentions_in_any_case: self.intentions.has_entry(destination),
+            exact_key,
+            has_intentions: self.intentions.has_destination(owner) || (has_ports && exact_key == any_case_key),
+            any_case_key,
+            has_intentions_in_any_case: self.intentions.has_entry(owner) || has_ports,
         });
+    }
+
+    /// See [`Intentions::with_restricted_services_denied`].
+    pub(in crate::state) fn deny_restricted_services(&mut self, level: FeatureLevel) {
+        self.intentions = self.intentions.with_restricted_services_denied(level);
     }
 
     pub(in crate::state) fn check_replicated_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {
@@ -391,6 +434,10 @@ fn check_intention_form(intention: &Intention) -> Result<(), Rejection> {
             let reason = "Permissions cannot be specified on intentions with wildcarded destinations";
             return Err(check::invalid(describe_intention(intention), reason));
         }
+    }
+
+    if intention.source.port().is_some() {
+        return Err(check::invalid(describe_intention(intention), "only a destination can have a port"));
     }
 
     bounds::check(intention).map_err(|error| check::invalid(describe_intention(intention), error.to_string()))

@@ -1,7 +1,7 @@
 //! Envoy's external authorization service (ext_authz). It decides whether a connection or HTTP request may reach the
 //! service behind the calling proxy. The decision uses the agent's cached intentions, including L7 intentions.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, num::NonZeroU16, sync::Arc};
 
 use carrack_authority::{
     access::intention::{
@@ -15,7 +15,7 @@ use carrack_proto::envoy_auth::{
     HeaderValueOption, HttpRequest, HttpStatus, Metadata, OkHttpResponse, RECHECK_EXTENSION, SERVICE_EXTENSION,
     Status as Verdict, Struct, Value, authorization_server, value::Kind,
 };
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
 use super::{
     calling_proxy::{CallingProxy, missing_roots},
@@ -24,6 +24,8 @@ use super::{
 };
 use crate::{http::intention::authorize::AuthorizeRequest, rpcs::rpcs};
 
+/// The gRPC metadata key for the application's port. Envoy's network filter has no context extensions.
+pub const PORT_KEY: &str = "carrack-port";
 /// The metadata namespace in which Envoy's JWT filter stores the verified claims, keyed by provider.
 const VERIFIED_JWTS: &str = "envoy.filters.http.jwt_authn";
 /// The response header after which the configuration of `envoy bootstrap` closes the connection.
@@ -62,6 +64,16 @@ fn target(attributes: &AttributeContext, own_services: &[Name], own_domain: &Tru
              ext_authz filter"
         ))),
     }
+}
+
+/// Returns the port that the filter's configuration names.
+fn application_port(metadata: &MetadataMap) -> Result<Option<NonZeroU16>, Status> {
+    let Some(value) = metadata.get(PORT_KEY) else { return Ok(None) };
+
+    let port = value.to_str().ok().and_then(|text| text.parse().ok());
+    let invalid =
+        || Status::invalid_argument(format!("{PORT_KEY} in the filter's initial_metadata must be a port number"));
+    port.map(Some).ok_or_else(invalid)
 }
 
 /// Percent-decodes text. Returns `None` if the encoding is invalid.
@@ -178,6 +190,7 @@ impl authorization_server::Authorization for Authorization {
 impl Authorization {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let proxy = CallingProxy::identify(&self.0, peer_caller(&request)?).await?;
+        let port = application_port(request.metadata())?;
         let attributes = request.into_inner().attributes.unwrap_or_default();
 
         let api_state = &self.0.api_state;
@@ -204,7 +217,7 @@ impl Authorization {
         let ok_response = has_certificate_header.then(|| without_chain(&client));
 
         let query = AuthorizeRequest::for_connection(target, client, chain.as_deref(), is_whole_chain == Some(true));
-        let query = query.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let query = query.map_err(|error| Status::invalid_argument(error.to_string()))?.on_port(port);
         let l7_request = http.as_ref().map(|http| {
             let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
             L7Request::new(&http.method, &http.path, headers, verified_claims(attributes.metadata_context.as_ref()))

@@ -1,9 +1,11 @@
 //! The authorization calls of `carrack proxy`. The agent decides once per connection. If HTTP rules apply, it sends
 //! them to the proxy, which evaluates each request itself and reports only the counts.
 
+use std::num::NonZeroU16;
+
 use carrack_authority::{
     access::{
-        intention::{AuthorizationResult, ClientId, Decider, DecisionBasis, L7Verdict, Party},
+        intention::{AuthorizationResult, ClientId, Decider, DecisionBasis, L7Verdict, Party, ServicePort},
         traffic::TrafficObservation,
     },
     key::Der,
@@ -28,6 +30,11 @@ pub(super) fn parse_service(text: &str) -> Result<Name, Status> {
     Name::parse_service("service", text).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
+/// Zero means that the port is unknown.
+fn parse_port(number: u32) -> Result<Option<NonZeroU16>, Status> {
+    u16::try_from(number).map(NonZeroU16::new).map_err(|_| Status::invalid_argument("the port is above 65535"))
+}
+
 pub(super) async fn authorize(
     api_state: &AgentApiState,
     proxy: &CallingProxy<'_>,
@@ -45,22 +52,27 @@ pub(super) async fn authorize(
     let chain = request.chain.iter().map(|certificate| Der::from(&**certificate)).collect();
     let query = AuthorizeRequest::for_chain(service, client, chain);
     let query = query.ok_or_else(|| Status::invalid_argument("the chain does not begin with a certificate"))?;
+    let query = query.on_port(parse_port(request.port)?);
 
     let data = proxy.authorization_data(&query.target).await?;
     let result = api_state.evaluate(&query, &data, None).ok_or_else(missing_roots)?;
 
     // HTTP rules can contain secrets, such as the value of a header.
     let may_read_rules = proxy.permissions.authorizer.intention_read(&Party::Service(query.target.clone()));
-    if result.basis == DecisionBasis::L7Intention && request.enforces_http_rules && may_read_rules {
-        let rules = api_state.request_rules(&query.client, &query.target, &data).ok_or_else(missing_roots)?;
-        return Ok(Decision::HttpRules(rules_to_wire(&rules)));
+    let http_port = query.port.filter(|_| request.enforces_http_rules);
+    if result.basis == DecisionBasis::L7Intention
+        && may_read_rules
+        && let Some(port) = http_port
+    {
+        let rules = api_state.request_rules(&query.client, &ServicePort::new(&query.target, port), &data);
+        return Ok(Decision::HttpRules(rules_to_wire(&rules.ok_or_else(missing_roots)?)));
     }
 
     api_state.metrics.count_decisions(result.is_allowed, result.basis, 1);
     if !request.is_recheck {
         api_state.record_traffic(&query, &result);
     }
-    Ok(connection_decision(result, request.enforces_http_rules))
+    Ok(connection_decision(result, http_port.is_some()))
 }
 
 fn connection_decision(result: AuthorizationResult, enforces_http_rules: bool) -> Decision {
@@ -91,10 +103,11 @@ pub(super) async fn record_requests(
     let parse_client = |counts: &RequestCounts| ClientId::parse(&counts.client_id, &api_state.identity.trust_domain);
     let clients = report.clients.iter().map(parse_client).collect::<Result<Vec<_>, _>>();
     let clients = clients.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let port = parse_port(report.port)?.ok_or_else(|| Status::invalid_argument("the report has no port"))?;
     let data = proxy.authorization_data(&service).await?;
 
     for (client, counts) in clients.iter().zip(&report.clients) {
-        record_counts(api_state, &data, client, &service, counts);
+        record_counts(api_state, &data, client, &service, port, counts);
     }
     Ok(())
 }
@@ -104,6 +117,7 @@ fn record_counts(
     data: &AuthorizationData,
     client: &ClientId,
     service: &Name,
+    port: NonZeroU16,
     counts: &RequestCounts,
 ) {
     let (allowed, denied) = (u64::from(counts.allowed), u64::from(counts.denied));
@@ -113,7 +127,7 @@ fn record_counts(
     }
 
     // The servers store the description, so the agent does not take it from the proxy.
-    let rules = api_state.request_rules(client, service, data);
+    let rules = api_state.request_rules(client, &ServicePort::new(service, port), data);
     let decider = match rules.as_ref().and_then(|rules| rules.intentions().first()) {
         Some(intention) => Decider::L7(intention, L7Verdict::NoRequest).to_string(),
         None => "Matched an L7 intention that has since been deleted".into(),

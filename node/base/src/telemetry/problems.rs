@@ -377,6 +377,10 @@ problems! {
         "The pods of different Kubernetes Services share a service account, so its clients reach all of them.",
         "Give each workload its own account, or create a Service with the account's name that selects the pods that \
          should serve. See [which pods serve](../reference/injection.md#which-pods-serve).";
+    PortIntentionUnsupported = "port_intention_unsupported", Warning, Datacenter, "5m":
+        "An older agent or datacenter denies every client of a service, because an intention restricts one of its ports.",
+        "Upgrade the agent or the datacenter that `carrack status` names, or delete the port's intentions. See \
+         [ports](../reference/intentions.md#ports).";
     TableNearlyFull = "table_nearly_full", Warning, Datacenter, "5m":
         "A replicated table has reached 75 % of its limit. At the limit, clients or revocations fail.",
         "Follow the advice in `carrack status`. See [limits](../reference/limits.md).";

@@ -6,7 +6,9 @@ use super::{AS_ADMINISTRATOR, BLOCKING, INDEX, WAIT, flag, number, text};
 use crate::{Parameter, endpoint::endpoints, intention::*};
 
 const SOURCE: Parameter = text("source", "Required. The client's service name or SPIFFE ID.");
-const DESTINATION: Parameter = text("destination", "Required. The name of the service that is called.");
+const DESTINATION: Parameter =
+    text("destination", "Required. The service that is called, or one of its ports as `SERVICE:PORT`.");
+const FORCE: Parameter = flag("force", "Restricts a port although an older agent then denies its whole service.");
 const CAS: Parameter =
     number("cas", "The result is `false` unless the entry has this `ModifyIndex`, or 0 if it is new.");
 
@@ -16,11 +18,12 @@ endpoints! {
     /// Lists intentions, in order of precedence.
     LIST_INTENTIONS: GET "/v1/connect/intentions" () -> Vec<IntentionEntry>, BLOCKING;
     /// Creates an intention with an ID. Consul has deprecated this route.
-    CREATE_INTENTION: POST "/v1/connect/intentions" (IntentionRequest) -> IntentionIdResponse;
+    CREATE_INTENTION: POST "/v1/connect/intentions" (IntentionRequest) -> IntentionIdResponse, [FORCE];
     /// Returns the intentions that match each name.
     MATCH_INTENTIONS: GET "/v1/connect/intentions/match" () -> BTreeMap<String, Vec<IntentionEntry>>, [
         text("by", "Required. `source` or `destination`."),
         text("name", "Required. A service name. It can be repeated up to 32 times."),
+        flag("all-ports", "A destination without a port also matches the intentions that only allow one of its ports."),
         INDEX,
         WAIT,
     ];
@@ -44,18 +47,19 @@ endpoints! {
         SOURCE,
         DESTINATION,
         flag("keep-id", "An intention from the ID-based API keeps its `ID` and its `Meta`."),
+        FORCE,
     ];
     /// Deletes the intention between a source and a destination.
     DELETE_INTENTION: DELETE "/v1/connect/intentions/exact" () -> bool, [SOURCE, DESTINATION];
     /// Returns an intention by its ID.
     READ_INTENTION_BY_ID: GET "/v1/connect/intentions/{id}" () -> IntentionEntry, BLOCKING;
     /// Replaces an intention by its ID.
-    UPDATE_INTENTION_BY_ID: PUT "/v1/connect/intentions/{id}" (IntentionRequest) -> IntentionIdResponse;
+    UPDATE_INTENTION_BY_ID: PUT "/v1/connect/intentions/{id}" (IntentionRequest) -> IntentionIdResponse, [FORCE];
     /// Deletes an intention by its ID.
     DELETE_INTENTION_BY_ID: DELETE "/v1/connect/intentions/{id}" () -> bool;
 
     /// Replaces all intentions of a destination.
-    WRITE_CONFIG_ENTRY: PUT "/v1/config" (EntryDraft) -> bool, [CAS];
+    WRITE_CONFIG_ENTRY: PUT "/v1/config" (EntryDraft) -> bool, [CAS, FORCE];
     /// Lists the intentions, with one config entry per destination.
     LIST_CONFIG_ENTRIES: GET "/v1/config/service-intentions" () -> Vec<EntryDraft>, BLOCKING;
     /// Returns the intentions of a destination.

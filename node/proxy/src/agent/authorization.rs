@@ -1,10 +1,10 @@
 //! The calls with which the proxy has its clients authorized, and reports its own decisions.
 
-use std::{io, time::Duration};
+use std::{io, num::NonZeroU16, time::Duration};
 
 use bytes::Bytes;
 use carrack_authority::{
-    access::intention::{ClientId, RequestRules},
+    access::intention::{ClientId, RequestRules, ServicePort},
     spiffe::Name,
     x509::pem::encode_certificates,
 };
@@ -36,6 +36,7 @@ const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Clone)]
 pub(crate) struct Destination {
     pub(crate) service: Name,
+    pub(crate) port: Option<NonZeroU16>,
     /// Whether the port is declared with `--http-port`.
     pub(crate) is_http: bool,
 }
@@ -62,6 +63,7 @@ impl AgentClient {
             chain: peer.chain.iter().map(|certificate| Bytes::copy_from_slice(certificate.as_bytes())).collect(),
             is_recheck,
             enforces_http_rules: destination.is_http,
+            port: destination.port.map_or(0, NonZeroU16::get).into(),
         };
 
         let mut client = ConnectionsClient::new(self.current_channel()?);
@@ -73,21 +75,22 @@ impl AgentClient {
                 response => response?,
             };
 
-        match response.decision {
-            Some(Decision::Allowed(_)) => Ok(Verdict::Allowed),
-            Some(Decision::Denial(reason)) => Ok(Verdict::Denied(reason)),
-            Some(Decision::HttpRules(rules)) if destination.is_http => {
-                self.read_rules(rules, &destination.service, peer).await.map(Verdict::HttpRules)
-            }
-            Some(Decision::HttpRules(_)) | None => Err(Status::internal("the agent sent an unexpected decision")),
+        match (response.decision, destination.port) {
+            (Some(Decision::Allowed(_)), _) => Ok(Verdict::Allowed),
+            (Some(Decision::Denial(reason)), _) => Ok(Verdict::Denied(reason)),
+            (Some(Decision::HttpRules(rules)), Some(port)) if destination.is_http => self
+                .read_rules(rules, &ServicePort::new(&destination.service, port), peer)
+                .await
+                .map(Verdict::HttpRules),
+            (Some(Decision::HttpRules(_)) | None, _) => Err(Status::internal("the agent sent an unexpected decision")),
         }
     }
 
-    async fn read_rules(&self, rules: HttpRules, service: &Name, peer: &MeshPeer) -> Result<RequestRules, Status> {
+    async fn read_rules(&self, rules: HttpRules, port: &ServicePort, peer: &MeshPeer) -> Result<RequestRules, Status> {
         let client = ClientId::parse(peer.id.as_str(), &self.identity().await.trust_domain);
         let client = client.map_err(|error| Status::internal(error.to_string()))?;
 
-        rules_from_wire(rules, &client, service).map_err(|error| Status::internal(error.to_string()))
+        rules_from_wire(rules, &client, port).map_err(|error| Status::internal(error.to_string()))
     }
 
     /// Agents below feature level 6 have only Envoy's call, in which HTTP rules deny a connection.
@@ -106,7 +109,7 @@ impl AgentClient {
         let remedy = if destination.is_http { "upgrade the agent" } else { "upgrade the agent and set --http-port" };
         Ok(Verdict::Denied(format!(
             "{reason}; the agent is an older release, with which an intention with HTTP rules denies every \
-             connection; to enforce such rules, {remedy}"
+             connection, and so does one that restricts a port; to enforce such rules, {remedy}"
         )))
     }
 
@@ -132,8 +135,13 @@ impl AgentClient {
         Ok((status.code != 0).then_some(status.message))
     }
 
-    pub(crate) async fn report_requests(&self, service: &Name, clients: Vec<RequestCounts>) -> Result<(), Status> {
-        let request = ReportRequestsRequest { service: service.to_string(), clients };
+    pub(crate) async fn report_requests(
+        &self,
+        service: &Name,
+        port: u16,
+        clients: Vec<RequestCounts>,
+    ) -> Result<(), Status> {
+        let request = ReportRequestsRequest { service: service.to_string(), port: port.into(), clients };
         let mut client = ConnectionsClient::new(self.current_channel()?);
 
         call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.report_requests(request)).await.map(drop)

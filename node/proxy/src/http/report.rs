@@ -24,14 +24,15 @@ const BATCH_CLIENTS_MAX: usize = 100;
 pub(crate) struct RequestReport {
     agent: SharedAgent,
     service: Name,
+    port: u16,
     /// The unreported counts, by the client's SPIFFE ID.
     clients: Mutex<BTreeMap<String, RequestCounts>>,
     has_counts: Notify,
 }
 
 impl RequestReport {
-    pub(crate) fn new(agent: SharedAgent, service: Name) -> Self {
-        Self { agent, service, clients: Mutex::default(), has_counts: Notify::new() }
+    pub(crate) fn new(agent: SharedAgent, service: Name, port: u16) -> Self {
+        Self { agent, service, port, clients: Mutex::default(), has_counts: Notify::new() }
     }
 
     pub(super) fn count(&self, client: &str, is_allowed: bool) {
@@ -71,7 +72,7 @@ impl RequestReport {
         let unreported = Vec::from_iter(self.clients.lock().values().cloned());
 
         for batch in unreported.chunks(BATCH_CLIENTS_MAX) {
-            self.agent.report_requests(&self.service, batch.to_vec()).await?;
+            self.agent.report_requests(&self.service, self.port, batch.to_vec()).await?;
             self.subtract(batch);
         }
         Ok(())

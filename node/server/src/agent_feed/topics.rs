@@ -15,7 +15,6 @@ use carrack_authority::{
     State, WatchKey,
     access::acl::AccessorId,
     id::{Digest, FeatureLevel, Revision},
-    levels::readers::is_readable,
     spiffe::Name,
     text::stable_text::PERMISSION_DENIED,
 };
@@ -56,8 +55,7 @@ pub enum Topic {
     Token(Digest),
     /// The intentions that apply to connections to this service.
     Destination(Name),
-    /// The intentions for connections to this service, for an agent of an older release. Omits intentions that need a
-    /// higher feature level than the given one.
+    /// The intentions for connections to this service, for an agent of an older release with this feature level.
     DestinationAt(Name, FeatureLevel),
     /// The revoked leaves.
     Revoked,
@@ -267,8 +265,8 @@ impl Topics {
                 Update::Intentions(intentions_to_wire(intentions.map(|intention| &**intention)))
             }
             Topic::DestinationAt(name, level) => {
-                let intentions = state.access().intentions().matching_destination(name).map(|intention| &**intention);
-                Update::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
+                let intentions = state.intentions_for_agent(name, *level);
+                Update::Intentions(intentions_to_wire(intentions.iter().map(|intention| &**intention)))
             }
             Topic::Revoked => {
                 Update::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))

@@ -140,6 +140,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     } else {
         problems.extend(state.cluster().members().filter_map(|member| lagging_agents_problem(context, state, member)));
     }
+    problems.extend(Code::PortIntentionUnsupported.each(crate::service::intention::ports::problems(state)));
     problems.extend(Code::AgentCloned.each(cloned_agent_problems(&context.agent_feed, state)));
     problems.extend(overdue_agent_problems(context, state));
     problems.extend(integration_problems::list(context, state));

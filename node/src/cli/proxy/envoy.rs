@@ -9,11 +9,12 @@ mod upstreams;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS_BY_DOMAIN};
+use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, PORT_KEY, ROOTS_BY_DOMAIN};
 use carrack_authority::{
     spiffe::{Name, TrustDomain},
     text::duration,
 };
+use carrack_base::address::Address;
 use carrack_client::endpoints::LIST_AGENT_ROOTS;
 use carrack_ports::error_chain::format_chain;
 use clap::{Args, Subcommand, ValueEnum};
@@ -172,8 +173,14 @@ fn listener(name: &str, address: SocketAddr, filter_chain: &Value) -> Value {
     })
 }
 
-fn agent_grpc_service() -> Value {
-    json!({ "envoy_grpc": { "cluster_name": AGENT }, "timeout": "5s" })
+/// Builds the service that authorizes the clients of the application at `to`.
+fn authorization_service(to: &str) -> Value {
+    let mut service = json!({ "envoy_grpc": { "cluster_name": AGENT }, "timeout": "5s" });
+
+    if let Some(port) = Address::split(to).port() {
+        service["initial_metadata"] = json!([{ "key": PORT_KEY, "value": port.to_string() }]);
+    }
+    service
 }
 
 /// Builds the configuration source for the agent's discovery services.
@@ -258,7 +265,7 @@ impl BootstrapArgs {
         let mut listeners = Vec::new();
         let mut clusters = vec![agent(&mesh.socket(environment)?.display().to_string())];
         if self.has_inbound_listener() {
-            let program = Endpoints::for_program(mesh.to.as_deref().unwrap_or("127.0.0.1:8080"));
+            let program = Endpoints::for_program(self.application_address());
             listeners.push(self.inbound(service, mesh.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into()), &program));
             clusters.push(program.cluster(PROGRAM));
             if self.protocol == Protocol::Http {
@@ -294,6 +301,10 @@ impl BootstrapArgs {
         }))
     }
 
+    fn application_address(&self) -> &str {
+        self.mesh.to.as_deref().unwrap_or("127.0.0.1:8080")
+    }
+
     fn inbound(&self, service: &Name, listen: SocketAddr, program: &Endpoints<'_>) -> Value {
         let mut context = tls(service, &inbound_validation());
         if self.protocol == Protocol::Http {
@@ -318,7 +329,10 @@ impl BootstrapArgs {
             Protocol::Http => vec![http(program, self)],
             Protocol::Tcp => {
                 let authorization = json!({
-                    "stat_prefix": "inbound", "grpc_service": agent_grpc_service(), "transport_api_version": "V3", "include_peer_certificate": true,
+                    "stat_prefix": "inbound",
+                    "grpc_service": authorization_service(self.application_address()),
+                    "transport_api_version": "V3",
+                    "include_peer_certificate": true,
                 });
                 let kind = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz";
                 // The `ext_authz` network filter checks a connection only when the client first sends data, and never
@@ -353,7 +367,7 @@ fn agent(socket: &str) -> Value {
 /// Builds the HTTP connection manager, which normalizes each request's path and authorizes the request with the agent.
 fn http(program: &Endpoints<'_>, arguments: &BootstrapArgs) -> Value {
     let authorization = json!({
-        "grpc_service": agent_grpc_service(),
+        "grpc_service": authorization_service(arguments.application_address()),
         "transport_api_version": "V3",
         "include_peer_certificate": true,
         "encode_raw_headers": true,

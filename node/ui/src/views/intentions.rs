@@ -66,11 +66,16 @@ pub(super) async fn check_destinations(
     destinations: &[&str],
 ) -> Result<Vec<bool>, Failure> {
     let checks = destinations.iter().map(|destination| {
-        let destination = destination.replace('*', UNNAMED);
+        let destination = without_port(destination).replace('*', UNNAMED);
         let (namespace, name) = destination.rsplit_once('/').unwrap_or((visit.namespace(), &destination));
         PermissionCheck { segment: name.into(), ..permission("intention", access, namespace.rsplit('/').next()) }
     });
     visit.api.check(Vec::from_iter(checks)).await
+}
+
+/// Returns the service of a destination such as `web:9090`.
+pub(super) fn without_port(destination: &str) -> &str {
+    destination.split_once(':').map_or(destination, |(service, _)| service)
 }
 
 /// Marks the rows that the token may edit.

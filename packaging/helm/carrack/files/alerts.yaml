@@ -570,6 +570,14 @@ groups:
         annotations:
           summary: "The pods of different Kubernetes Services share a service account, so its clients reach all of them."
           runbook_url: docs/operations/troubleshooting.md#service_account_shared
+      - alert: CarrackPortIntentionUnsupported
+        expr: max without (instance, pod) (carrack_problems{code="port_intention_unsupported"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An older agent or datacenter denies every client of a service, because an intention restricts one of its ports."
+          runbook_url: docs/operations/troubleshooting.md#port_intention_unsupported
       - alert: CarrackTableNearlyFull
         expr: max without (instance, pod) (carrack_problems{code="table_nearly_full"}) > 0
         for: 5m

@@ -1,19 +1,19 @@
 //! Protobuf conversions for the intentions that are replicated between datacenters. The state machine validates the
 //! intentions. Regular expressions are passed on as text and are not compiled here.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, num::NonZeroU16};
 
 use bytes::Bytes;
 use carrack_authority::{
     access::intention::{
-        Action, Effect, Intention, Party, Pattern, Permission,
+        Action, Effect, Intention, Party, Pattern, Permission, ServicePort,
         permission::{ClaimTest, HeaderTest, JwtProvider, JwtRequirement, Method, PathTest, ValueTest},
     },
     id::Revision,
     time::Timestamp,
 };
 
-use super::{MalformedMessage, malformed_field, uuid_from_wire, uuid_to_wire};
+use super::{MalformedMessage, malformed_field, service_from_wire, uuid_from_wire, uuid_to_wire};
 use crate::wan;
 
 pub(in crate::convert) fn intention_to_wire(intention: &Intention) -> wan::Intention {
@@ -23,8 +23,17 @@ pub(in crate::convert) fn intention_to_wire(intention: &Intention) -> wan::Inten
     };
     let pair = |(key, value): (&String, &String)| wan::MetaPair { key: key.clone(), value: value.clone() };
 
+    let (destination, destination_port) = match &intention.destination {
+        Party::Port(port) => (
+            String::new(),
+            Some(wan::ServicePort { service: port.service().to_string(), port: port.port().get().into() }),
+        ),
+        other => (other.to_string(), None),
+    };
+
     wan::Intention {
-        destination: intention.destination.to_string(),
+        destination,
+        destination_port,
         source: intention.source.to_string(),
         action: action.into(),
         permissions: intention.permissions().iter().map(permission_to_wire).collect(),
@@ -59,8 +68,13 @@ pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Resu
     };
     let meta: BTreeMap<_, _> = intention.meta.into_iter().map(|pair| (pair.key, pair.value)).collect();
 
+    let destination = match intention.destination_port {
+        Some(port) => Party::Port(port_from_wire(&port)?),
+        None => party_from_wire("destination of an intention", &intention.destination)?,
+    };
+
     Ok(Intention {
-        destination: party_from_wire("destination of an intention", &intention.destination)?,
+        destination,
         source: party_from_wire("source of an intention", &intention.source)?,
         effect,
         jwt: intention.jwt.map(jwt_from_wire),
@@ -76,6 +90,14 @@ pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Resu
 
 fn party_from_wire(what: &'static str, text: &str) -> Result<Party, MalformedMessage> {
     Party::parse(what, text).map_err(|error| malformed_field(what, error))
+}
+
+fn port_from_wire(message: &wan::ServicePort) -> Result<ServicePort, MalformedMessage> {
+    const WHAT: &str = "port of an intention";
+
+    let port = u16::try_from(message.port).ok().and_then(NonZeroU16::new);
+    let port = port.ok_or_else(|| malformed_field(WHAT, "expected a number from 1 to 65535"))?;
+    Ok(ServicePort::new(&service_from_wire(WHAT, &message.service)?, port))
 }
 
 fn action_from_wire(text: &str) -> Result<Action, MalformedMessage> {

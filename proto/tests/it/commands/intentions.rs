@@ -5,17 +5,20 @@ use std::{collections::BTreeMap, sync::Arc};
 use carrack_authority::{
     Command, WatchKey,
     access::intention::{
-        Action, DestinationKey, Effect, Intention, IntentionKey, Party, Pattern, Permission,
+        Action, DestinationKey, Effect, Intention, IntentionKey, Party, Pattern, Permission, ServicePort,
         permission::{ClaimTest, HeaderTest, JwtProvider, JwtRequirement, Method, PathTest, ValueTest},
     },
     federation::{Change, Cursor, Page, ReplicationUpdate, Table},
     id::Revision,
+    levels::PORT_INTENTIONS,
+    spiffe::Name,
     state::StateRecord,
     time::Timestamp,
 };
+use carrack_proto::stored::Kind;
 use uuid::Uuid;
 
-use super::name;
+use super::{golden::check_levels, name};
 
 fn jwt() -> JwtRequirement {
     let claims = vec![ClaimTest { path: vec!["realm".into(), "roles".into()], value: "admin".into() }];
@@ -125,4 +128,15 @@ pub(crate) fn records() -> Vec<StateRecord> {
     records
         .extend([StateRecord::Changed(table, revision, Uuid::from_u128(193)), StateRecord::Forgotten(table, revision)]);
     records
+}
+
+#[test]
+fn an_intention_for_a_port_matches_its_golden_bytes() {
+    let service = Name::parse_service("service", "team-a/db").unwrap();
+    let destination = Party::Port(ServicePort::new(&service, 9090.try_into().unwrap()));
+    let intention = Intention { destination, ..intention(Party::Any, Effect::Action(Action::Deny)) };
+
+    let record = StateRecord::Intention(Arc::new(intention));
+    assert_eq!(record.level(), PORT_INTENTIONS);
+    check_levels("port_intentions", Kind::SnapshotRecords, vec![record], StateRecord::level);
 }

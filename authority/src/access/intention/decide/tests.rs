@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::spiffe::Name;
 use crate::{
     access::intention::{
         Party, Pattern,

@@ -180,11 +180,11 @@ fn unsupported_fields_are_rejected_instead_of_ignored() {
     assert!(verify_error(other).contains("the only valid value is `default`"));
 
     assert_eq!(
-        parse_party_param("default/default/db", &default_namespace),
-        parse_party_param("db", &default_namespace)
+        parse_destination_param("default/default/db", &default_namespace),
+        parse_destination_param("db", &default_namespace)
     );
     for path in ["other/default/db", "a/b/c/d", "", "d*", "a b", "*/db"] {
-        assert!(parse_party_param(path, &default_namespace).is_err(), "{path}");
+        assert!(parse_destination_param(path, &default_namespace).is_err(), "{path}");
     }
     assert!(parse_service_param("*", &default_namespace).is_err());
 }

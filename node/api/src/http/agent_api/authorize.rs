@@ -7,7 +7,8 @@ use axum::response::Response;
 use carrack_agent::state_cache::CacheLookupError;
 use carrack_authority::{
     access::intention::{
-        AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, RequestRules, authorize,
+        AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, RequestRules, ServicePort,
+        authorize,
     },
     id::{Revision, Serial},
     revocation::Revocation,
@@ -69,7 +70,7 @@ impl AgentApiState {
     pub(crate) fn request_rules(
         &self,
         client: &ClientId,
-        target: &Name,
+        target: &ServicePort,
         data: &AuthorizationData,
     ) -> Option<RequestRules> {
         let default = self.state_cache.bundle()?.update.default_policy;

@@ -1,12 +1,12 @@
 //! `POST /v1/agent/connect/authorize`: decides from the node's local state whether a connection is allowed. Servers and
 //! agents accept the same request body and return the same response format.
 
-use std::time::Duration;
+use std::{num::NonZeroU16, time::Duration};
 
 use carrack_authority::{
     State,
     access::intention::{
-        AuthorizationContext, ClientId, Connection, Party, PresentedCertificate, Request, authorize as decide,
+        AuthorizationContext, ClientId, Connection, Party, PresentedCertificate, Request, Target, authorize as decide,
     },
     id::{KeyId, Serial},
     key::Der,
@@ -32,6 +32,8 @@ use crate::http::{
 /// A request to authorize a connection from a client to a target service.
 pub(crate) struct AuthorizeRequest {
     pub(crate) target: Name,
+    /// The application's port, if the caller has passed it.
+    pub(crate) port: Option<NonZeroU16>,
     destination: Party,
     pub(crate) client: ClientId,
     pub(crate) serial: Option<Serial>,
@@ -60,7 +62,11 @@ impl AuthorizeRequest {
 
     fn with_certificate(target: Name, client: ClientId, certificate: Option<PresentedCertificate>) -> Self {
         let serial = certificate.as_ref().map(|presented| presented.facts.serial);
-        Self { destination: Party::Service(target.clone()), target, client, serial, certificate }
+        Self { destination: Party::Service(target.clone()), target, port: None, client, serial, certificate }
+    }
+
+    pub(crate) fn on_port(self, port: Option<NonZeroU16>) -> Self {
+        Self { port, ..self }
     }
 
     /// Validates the request body. The target belongs to `namespace` unless the body names another one.
@@ -86,6 +92,7 @@ impl AuthorizeRequest {
         Ok(Self {
             destination: Party::Service(target.clone()),
             target,
+            port: body.port,
             client: client_id(&client, own_domain)
                 .map_err(|error| bad_request(format!("ClientCertURI is not a valid identity: {error}")))?,
             serial: explicit_serial.or_else(|| certificate.as_ref().map(|presented| presented.facts.serial)),
@@ -115,7 +122,7 @@ impl AuthorizeRequest {
     pub(crate) fn connection<'a>(&'a self, request: Option<&'a Request>) -> Connection<'a> {
         Connection {
             request,
-            target: &self.target,
+            target: Target { service: &self.target, port: self.port },
             client: &self.client,
             serial: self.serial,
             certificate: self.certificate.as_ref(),

@@ -1,14 +1,18 @@
 //! Handlers that list, match, check and explain intentions. A blocking query on specific destinations wakes up only for
 //! changes to those destinations or to `*`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU16,
+    sync::Arc,
+};
 
 use carrack_authority::{
     State, WatchKey,
     access::acl::rules::Resource,
     access::intention::{
-        Decider, Decision, DefaultPolicy, Intention, OWN_FULL_ID, Party, Request, Source, claims::VerifiedClaims,
-        decide, not_federated, parse_service_param,
+        Decider, Decision, DefaultPolicy, Intention, Intentions, OWN_FULL_ID, Party, Request, Source, Target,
+        claims::VerifiedClaims, decide, not_federated, parse_service_param,
     },
     spiffe::Name,
     text::redacted::Redacted,
@@ -103,6 +107,7 @@ pub(crate) async fn matching(request: RequestContext) -> Reply<BTreeMap<String, 
         return Err(HttpError::BadRequest(text));
     }
 
+    let lists_all_ports = request.parameters.flag("all-ports")?;
     let namespace = request.namespace()?;
     let parse = if is_by_source { source } else { party };
     let parties = names.iter().map(|name| parse("name", name, &namespace));
@@ -118,28 +123,44 @@ pub(crate) async fn matching(request: RequestContext) -> Reply<BTreeMap<String, 
     let mut matches = BTreeMap::new();
     for (name, party) in names.into_iter().zip(&parties) {
         view.caller.require(RequiredPermission::IntentionRead(party), view.state())?;
-        matches.insert(name.to_owned(), matching_one(&view, is_by_source, party));
+
+        let intentions = view.state().access().intentions();
+        let rows = if is_by_source {
+            matching_source(intentions, party)
+        } else {
+            matching_destination(intentions, party, lists_all_ports)
+        };
+        matches.insert(name.to_owned(), rows.into_iter().map(|row| intention_entry(row)).collect());
     }
 
     Ok(request.json(&matches)?.with_index(index).with_freshness(view.freshness))
 }
 
-fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<IntentionEntry> {
-    let intentions = view.state().access().intentions();
-    match party {
-        party if is_by_source => {
-            let mut rows = match Source::from_party(party) {
-                Some(source) => intentions.matching_source(&source),
-                // For a wildcard source, as for a wildcard destination, return only the intentions written for that
-                // wildcard.
-                None => intentions.all().filter(|row| row.source == *party).collect(),
-            };
-            rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
-            rows.into_iter().map(|row| intention_entry(row)).collect()
-        }
-        Party::Service(name) => intentions.matching_destination(name).map(|row| intention_entry(row)).collect(),
-        wildcard => intentions.for_destination(wildcard).map(|row| intention_entry(row)).collect(),
-    }
+fn matching_source<'a>(intentions: &'a Intentions, party: &Party) -> Vec<&'a Arc<Intention>> {
+    let mut rows = match Source::from_party(party) {
+        Some(source) => intentions.matching_source(&source),
+        // For a wildcard source, as for a wildcard destination, return only the intentions written for that wildcard.
+        None => intentions.all().filter(|row| row.source == *party).collect(),
+    };
+
+    rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+    rows
+}
+
+fn matching_destination<'a>(
+    intentions: &'a Intentions,
+    party: &Party,
+    lists_all_ports: bool,
+) -> Vec<&'a Arc<Intention>> {
+    let Some(target) = Target::from_party(party) else { return intentions.for_destination(party).collect() };
+
+    let is_listed = |row: &&Arc<Intention>| match (row.destination.port(), target.port) {
+        (None, _) => true,
+        (own, Some(_)) => own == target.port,
+        // Consul's clients take the first row that matches their source, so a port must not allow the whole service.
+        (Some(_), None) => lists_all_ports || row.restricts_port(),
+    };
+    intentions.matching_destination(target.service).filter(is_listed).collect()
 }
 
 /// `GET /v1/connect/intentions/check`
@@ -148,7 +169,8 @@ pub(crate) async fn check(request: RequestContext) -> Reply<CheckResponse> {
         return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Redacted::new(kind))));
     }
     let party = required_source(&request)?;
-    let destination = required_service(&request, "destination")?;
+    let (destination, port) = required_target(&request)?;
+    let target = Target { service: &destination, port };
     let source =
         Source::from_party(&party).ok_or_else(|| bad_request("source must name a single service, not a wildcard"))?;
 
@@ -157,7 +179,7 @@ pub(crate) async fn check(request: RequestContext) -> Reply<CheckResponse> {
 
     let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
     let default = request.api_state.context.settings.default_policy;
-    let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
+    let decision = decide(rows.iter().map(|row| &***row), &source, target, None, default);
     let allowed = decision.is_allowed && untrusted_source(&request, view.state(), &party).is_none();
     let response = request.json(&CheckResponse { allowed })?.with_freshness(view.freshness);
     Ok(response)
@@ -201,7 +223,8 @@ fn explanation(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPol
 /// `GET /v1/carrack/intention/explain`
 pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
     let party = required_source(&request)?;
-    let destination = required_service(&request, "destination")?;
+    let (destination, port) = required_target(&request)?;
+    let target = Target { service: &destination, port };
     let source =
         Source::from_party(&party).ok_or_else(|| bad_request("source must name a single service, not a wildcard"))?;
     let evaluated = http_request(&request)?;
@@ -213,7 +236,7 @@ pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
 
     let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
     let default = request.api_state.context.settings.default_policy;
-    let decision = decide(rows.iter().map(|row| &***row), &source, &destination, evaluated.as_ref(), default);
+    let decision = decide(rows.iter().map(|row| &***row), &source, target, evaluated.as_ref(), default);
 
     let similar_source = similar_source(view.state(), &party, &destination);
     let mut explained = ExplainResponse { similar_source, ..explanation(&decision, &source, default) };
@@ -230,7 +253,9 @@ pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
 fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<String> {
     let sources = state.access().intentions().matching_destination(destination).filter_map(|row| match &row.source {
         Party::Service(name) => Some(name.as_str()),
-        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => None,
+        Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) | Party::Port(_) => {
+            None
+        }
     });
     let mut similar = sources.filter(|name| *name != source.as_str() && name.eq_ignore_ascii_case(source.as_str()));
     similar.next().map(str::to_owned)
@@ -332,8 +357,14 @@ fn required_source(request: &RequestContext) -> Result<Party, HttpError> {
     }
 }
 
-fn required_service(request: &RequestContext, name: &str) -> Result<Name, HttpError> {
-    service(name, required(request, name)?, &request.namespace()?)
+/// Parses a destination that must be one service, with an optional port.
+fn required_target(request: &RequestContext) -> Result<(Name, Option<NonZeroU16>), HttpError> {
+    let (text, namespace) = (required(request, "destination")?, request.namespace()?);
+    if let Party::Port(port) = party("destination", text, &namespace)? {
+        return Ok((port.service().clone(), Some(port.port())));
+    }
+
+    Ok((service("destination", text, &namespace)?, None))
 }
 
 fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use carrack_authority::{
     State, WatchKey,
     access::{
-        intention::{ClientId, Decider, DefaultPolicy, decide},
+        intention::{ClientId, DefaultPolicy, decide},
         traffic::Flow,
     },
     spiffe::TrustDomain,
@@ -29,7 +29,9 @@ fn traffic_edge(flow: &Flow, state: &State, own_domain: &TrustDomain, default: D
     let decided = source.as_ref().map(|source| {
         let rows: Vec<_> = state.access().intentions().matching(source, &observation.destination).collect();
         let decision = decide(rows.iter().map(|row| &***row), source, &observation.destination, None, default);
-        (decision.is_allowed, matches!(decision.decider, Decider::Default(_)))
+
+        // An intention for the whole service must not be suggested for a client that has one for a port.
+        (decision.is_allowed, rows.is_empty())
     });
     let (allowed_now, by_default) = decided.unwrap_or((false, false));
 

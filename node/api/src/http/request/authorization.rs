@@ -220,8 +220,8 @@ impl<'a> RequiredPermission<'a> {
             Self::AnyToken => ("", None),
             Self::ServiceRead(service) => ("service:read", Some(service.as_str())),
             Self::ServiceWrite(service) => ("service:write", Some(service.as_str())),
-            Self::IntentionRead(destination) => ("intention:read", Some(destination.as_str())),
-            Self::IntentionWrite(destination) => ("intention:write", Some(destination.as_str())),
+            Self::IntentionRead(destination) => ("intention:read", Some(resource_name(destination))),
+            Self::IntentionWrite(destination) => ("intention:write", Some(resource_name(destination))),
             Self::QueryRead(name) => ("query:read", Some(name.map_or("", Name::as_str))),
             Self::QueryWrite(name) => ("query:write", Some(name.map_or("", Name::as_str))),
             Self::OperatorRead => ("operator:read", None),
@@ -433,4 +433,9 @@ impl RoutePermission {
             if self == Self::NamesWrite { authorizer.acl_write(&namespace) } else { authorizer.acl_read(&namespace) }
         })
     }
+}
+
+/// A port has the permissions of its service.
+fn resource_name(destination: &Party) -> &str {
+    destination.service().map_or(destination.as_str(), Name::as_str)
 }

@@ -1,7 +1,9 @@
 //! The request that the application receives, with and without rules.
 
 use carrack_authority::{
-    access::intention::{Action, ClientId, DefaultPolicy, Effect, Intention, Party, Permission, permission},
+    access::intention::{
+        Action, ClientId, DefaultPolicy, Effect, Intention, Party, Permission, ServicePort, permission,
+    },
     id::Revision,
     spiffe::Name,
     time::Timestamp,
@@ -38,7 +40,13 @@ fn rules() -> RequestRules {
 
     let client = ClientId::parse("spiffe://a.test/ns/default/dc/dc1/svc/api", &"a.test".parse().unwrap()).unwrap();
     let web = Name::parse("service", "web").unwrap();
-    RequestRules::new([&intention], &client, &web, DefaultPolicy::Acl(Action::Deny)).unwrap()
+    RequestRules::new(
+        [&intention],
+        &client,
+        &ServicePort::new(&web, 80.try_into().unwrap()),
+        DefaultPolicy::Acl(Action::Deny),
+    )
+    .unwrap()
 }
 
 fn head(line: &str, headers: &[(&str, &str)]) -> Head {

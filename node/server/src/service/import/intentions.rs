@@ -160,7 +160,13 @@ impl Planner<'_> {
 }
 
 fn parse(single: &Value) -> Result<Vec<Intention>, ServiceError> {
-    Ok(parse_entry(single.clone())?.verify()?)
+    let intentions = parse_entry(single.clone())?.verify()?;
+
+    // In Consul, `web:9090` is another service than `web`.
+    if intentions.iter().any(|intention| intention.destination.port().is_some()) {
+        return Err(ServiceError::Invalid("Name: the name of a service cannot contain `:`".into()));
+    }
+    Ok(intentions)
 }
 
 /// Returns whether a source or its destination has a SPIFFE ID that carrack does not accept as a local service.
@@ -218,4 +224,17 @@ fn to_config_entry(legacy: &Value) -> Value {
         "JWT": legacy["JWT"],
         "Sources": [Value::from_iter(fields.map(|(field, from)| (field, legacy[from].clone())))],
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_with_a_colon_in_its_name_does_not_become_a_port() {
+        let entry = |name| json!({ "Kind": "service-intentions", "Name": name, "Sources": [{ "Name": "api", "Action": "allow" }] });
+
+        assert!(parse(&entry("web")).is_ok());
+        assert!(parse(&entry("web:9090")).is_err());
+    }
 }

@@ -3,7 +3,7 @@
 use carrack_client::{endpoints::EXPLAIN_INTENTION, intention::TrafficEdge};
 use serde_json::{Value, json};
 
-use super::{Row, UNNAMED, check_destinations, qualified};
+use super::{Row, UNNAMED, check_destinations, qualified, without_port};
 use crate::{api::Failure, visit::Visit};
 
 /// Maximum number of rows and of columns in the matrix.
@@ -87,8 +87,8 @@ pub(super) async fn build(
 /// Counts the intentions that apply to a column's destination, and whose sources have no row.
 fn omitted(destination: &str, sources: &[&str], all: &[Row]) -> Value {
     let wildcard = destination.split_once('/').map_or("*".into(), |(namespace, _)| format!("{namespace}/*"));
-    let applies =
-        |row: &&Row| [destination, &wildcard, "*/*"].iter().any(|name| name.eq_ignore_ascii_case(&row.destination));
+    let names = [destination, without_port(destination), &wildcard, "*/*"];
+    let applies = |row: &&Row| names.iter().any(|name| name.eq_ignore_ascii_case(&row.destination));
 
     let rows = Vec::from_iter(all.iter().filter(applies).filter(|row| !sources.contains(&&*row.source)));
     let allowing = rows.iter().filter(|row| row.intention.action.as_deref() != Some("deny")).count();

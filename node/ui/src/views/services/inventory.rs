@@ -15,7 +15,7 @@ use super::{Scope, full_name};
 use crate::{
     api::Failure,
     limits::Limit,
-    views::intentions::{check_destinations, traffic::is_blocked},
+    views::intentions::{check_destinations, traffic::is_blocked, without_port},
     visit::Visit,
 };
 
@@ -79,7 +79,8 @@ impl Inventory {
             let source = format!("{}/{}", intention.source_namespace, intention.source_name);
             self.update(&source, |facts| facts.outbound += 1);
 
-            let destination = format!("{}/{}", intention.destination_namespace, intention.destination_name);
+            let destination =
+                format!("{}/{}", intention.destination_namespace, without_port(&intention.destination_name));
             self.update(&destination, |facts| facts.inbound += 1);
         }
         Ok(())

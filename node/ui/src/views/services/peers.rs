@@ -38,6 +38,8 @@ impl Direction {
 pub(super) struct Peer {
     /// The matching intention with the highest precedence that names the peer.
     intention: Option<IntentionEntry>,
+    /// The port of the service, if this is a caller whose intention names one.
+    port: Option<String>,
     /// Whether a connection is allowed, if the pair has observed traffic.
     allowed_now: Option<bool>,
     allowed: u64,
@@ -69,20 +71,22 @@ pub(super) async fn find(
         Direction::Inbound => "*/*".into(),
         Direction::Outbound => qualified(visit, service.namespace(), "*"),
     };
-    let mut peers = BTreeMap::from([(others, Peer::default())]);
+    let mut peers = BTreeMap::from([((others, None), Peer::default())]);
 
     let [own_end, _] = direction.orient(["source", "destination"]);
-    let matching = visit.api.get(&MATCH_INTENTIONS, &[("by", own_end), ("name", &full_name(service))]).await?;
+    let query = [("by", own_end), ("name", &full_name(service)), ("all-ports", "true")];
+    let matching = visit.api.get(&MATCH_INTENTIONS, &query).await?;
     for intention in matching.into_values().flatten() {
-        let [_, name] = direction.orient(ends(visit, &intention));
-        peers.entry(name).or_default().intention.get_or_insert(intention);
+        let [own, name] = direction.orient(ends(visit, &intention));
+        let port = own.split_once(':').map(|(_, port)| port.to_owned());
+        peers.entry((name, port)).or_default().intention.get_or_insert(intention);
     }
 
     let own_name = display_name(visit, service);
     for edge in edges {
         let [own, name] = direction.orient([&edge.source, &edge.destination]);
         if *own == own_name {
-            let peer = peers.entry(name.clone()).or_default();
+            let peer = peers.entry((name.clone(), None)).or_default();
             peer.allowed_now = Some(edge.allowed_now);
             peer.allowed = peer.allowed.saturating_add(edge.allowed);
             peer.denied = peer.denied.saturating_add(edge.denied);
@@ -90,7 +94,7 @@ pub(super) async fn find(
     }
 
     // Wildcards come first, so that a shortened table never hides the widest permissions.
-    let mut peers = Vec::from_iter(peers);
+    let mut peers = Vec::from_iter(peers.into_iter().map(|((name, port), peer)| (name, Peer { port, ..peer })));
     peers.sort_by_key(|(name, peer)| (!name.contains('*'), !peer.may_be_allowed()));
     Ok(peers)
 }
@@ -102,8 +106,11 @@ pub(super) async fn decide(
     direction: Direction,
     peers: &[(String, Peer)],
 ) -> Result<Vec<Value>, Failure> {
-    let pair = |peer: &str| direction.orient([display_name(visit, service), peer.replace('*', UNNAMED)]);
-    let pairs = Vec::from_iter(peers.iter().map(|(name, _)| pair(name)));
+    let own_name = display_name(visit, service);
+    let pairs = Vec::from_iter(peers.iter().map(|(name, peer)| {
+        let own = peer.port.as_ref().map_or_else(|| own_name.clone(), |port| format!("{own_name}:{port}"));
+        direction.orient([own, name.replace('*', UNNAMED)])
+    }));
     let destinations = Vec::from_iter(pairs.iter().map(|[_, destination]| &**destination));
     let readable = check_destinations(visit, "read", &destinations).await?;
 
@@ -119,7 +126,7 @@ pub(super) async fn decide(
             Some(Err(failure)) => json!({ "is_allowed": peer.allowed_now, "error": failure.message }),
             None => verdict(visit, peer.allowed_now, peer.intention.as_ref()),
         };
-        row["peer"] = json!({ "name": name, "allowed": peer.allowed, "denied": peer.denied });
+        row["peer"] = json!({ "name": name, "port": peer.port, "allowed": peer.allowed, "denied": peer.denied });
         row["pair"] = json!(is_explainable.then_some([source, destination]));
         rows.push(row);
     }

@@ -130,6 +130,20 @@ fn a_changed_rule_ends_only_the_streams_that_it_denies() {
 }
 
 #[test]
+fn the_rules_of_a_port_replace_those_of_its_service() {
+    let application = Application::start();
+    let mesh = Mesh::start(application.address, "");
+    let rules = mesh.host.directory.path().join("rules.json");
+
+    for (port, prefix) in [(mesh.port, "/metrics"), (1, "/")] {
+        std::fs::write(&rules, json!([{ "Action": "allow", "HTTP": { "PathPrefix": prefix } }]).to_string()).unwrap();
+        mesh.host.run(&format!("intention create --permissions {} * web:{port}", rules.display()));
+    }
+    mesh.wait_for_status("/", 403);
+    mesh.wait_for_status("/metrics", 200);
+}
+
+#[test]
 fn an_undeclared_port_and_a_jwt_requirement_fail_closed() {
     let application = Application::start();
     let mesh = Mesh::start(application.address, "");
