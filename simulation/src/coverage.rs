@@ -331,6 +331,8 @@ coverage_points! {
     HttpStreamReset = "a changed rule ended an open HTTP request",
     /// A proxy finished its drain while keep-alive clients kept sending requests.
     HttpClientsMoved = "a draining proxy moved its keep-alive clients",
+    /// The primary refused an intention for a port, because a secondary runs an older release.
+    PortRefusedForOlderDatacenter = "an older datacenter kept a port's intention from being written",
 }
 
 /// The coverage points that a simulation run has reached.

@@ -6,6 +6,7 @@ pub mod composed;
 mod discovery;
 pub(crate) mod http;
 mod pod_agents;
+pub(crate) mod ports;
 mod proxies;
 mod sign_ins;
 pub mod takeover;
@@ -110,6 +111,9 @@ pub struct Scenario {
     /// Whether proxies enforce changing HTTP rules, instead of running the usual workloads.
     #[serde(default)]
     pub has_http: bool,
+    /// Whether agents of two releases enforce intentions for ports, instead of running the usual workloads.
+    #[serde(default)]
+    pub has_ports: bool,
     /// The change that the operator makes while parties are absent, instead of running the usual workloads.
     #[serde(default)]
     pub trust_change: Option<TrustChange>,
@@ -211,6 +215,7 @@ impl Scenario {
             has_pod_agents: false,
             has_sign_ins: false,
             has_http: false,
+            has_ports: false,
             trust_change: None,
             composition: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
@@ -232,6 +237,9 @@ impl Scenario {
         }
         if http::SEEDS.contains(&seed) {
             return scenario.with_http();
+        }
+        if ports::SEEDS.contains(&seed) {
+            return scenario.with_ports();
         }
         if proxies::is_proxy_seed(seed) {
             return scenario.with_proxies();
@@ -291,7 +299,12 @@ impl Scenario {
 
     /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.
     pub const fn is_scripted(&self) -> bool {
-        self.replaces_invariants() || self.has_discovery || self.has_pod_agents || self.has_sign_ins || self.has_http
+        self.replaces_invariants()
+            || self.has_discovery
+            || self.has_pod_agents
+            || self.has_sign_ins
+            || self.has_http
+            || self.has_ports
     }
 
     /// Returns whether the takeover invariants are checked instead of those of Raft and the state machine.

@@ -467,7 +467,8 @@ fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc
         if scenario.is_upgraded() {
             server.install(levels::FIRST);
         }
-        if scenario.composition.is_some_and(|composition| composition.older == Some(datacenter)) {
+        let is_older = scenario.composition.is_some_and(|composition| composition.older == Some(datacenter));
+        if is_older || (scenario.has_older_secondary() && datacenter != PRIMARY) {
             server.install(composed::OLDER_LEVEL);
         }
         (host, Arc::new(server))

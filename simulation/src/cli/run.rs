@@ -17,7 +17,7 @@ use super::{
     summary::Summary,
 };
 use crate::{
-    scenario::{composed, http, takeover::SEEDS_PER_BLOCK},
+    scenario::{composed, http, ports, takeover::SEEDS_PER_BLOCK},
     world::{Report, shared::Violation},
 };
 
@@ -112,6 +112,15 @@ pub(super) struct RunArgs {
         ]
     )]
     http: bool,
+    /// Choose a random range of seeds in which agents and datacenters of two releases enforce intentions for ports
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "from", "regressions", "takeovers", "proxies", "absences", "switchovers", "discovery", "pod_agents",
+            "sign_ins", "composed", "offboarding", "http",
+        ]
+    )]
+    ports: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -159,6 +168,7 @@ impl RunArgs {
                 composed::OFFBOARDING_SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2)
             }
             None if self.http => http::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
+            None if self.ports => ports::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));

@@ -66,6 +66,7 @@ impl Scenario {
             has_pod_agents: false,
             has_sign_ins: false,
             has_http: false,
+            has_ports: false,
             trust_change: None,
             composition: None,
             has_crl_subscribers: false,

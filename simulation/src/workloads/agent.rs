@@ -8,6 +8,7 @@ pub(super) mod file_program;
 mod gateway;
 mod leaves;
 pub(super) mod pods;
+mod ports;
 pub(super) mod programs;
 mod proxies;
 mod revoked_upstream;
@@ -54,6 +55,9 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
     // The proxies of an HTTP run are on the operator's host, because they must outlive their agent.
     if shared.scenario.has_http {
         return;
+    }
+    if shared.scenario.has_ports {
+        return ports::run(worker("ports")).await;
     }
     if shared.scenario.has_discovery {
         return discovery::registrations::run(worker("registrations")).await;

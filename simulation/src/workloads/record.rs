@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::{StolenMaterial, handshake::LeafKey, prober::Bundle, root_lineage::RootLineage};
 use crate::{
     invariants::{
+        authorization::port_denial_holds::PortModel,
         crl_model::CrlModel,
         discovery::catalog_model::CatalogModel,
         http::model::HttpModel,
@@ -106,6 +107,7 @@ pub(crate) struct WorkloadRecord {
     pub(crate) programs: ProgramModel,
     pub(crate) discovery: CatalogModel,
     pub(crate) http: HttpModel,
+    pub(crate) ports: PortModel,
     pub(crate) harms: HarmRecord,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) liveness_errors: BTreeMap<usize, String>,

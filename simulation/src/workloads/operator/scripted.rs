@@ -4,7 +4,7 @@
 //! `absences` has the one for runs with absent parties. `switchovers` moves the primary role while servers crash.
 //! `discovery` deploys services that find each other in the catalog, and `pod_agents` starts and ends pods.
 //! `sign_ins` signs people in through an OpenID provider. `composed` combines the recovery procedures.
-//! `http` changes the HTTP rules that proxies enforce.
+//! `http` changes the HTTP rules that proxies enforce, and `ports` the intentions for ports.
 
 mod absences;
 mod changes;
@@ -15,6 +15,7 @@ mod discovery;
 mod http;
 mod meshes;
 mod pod_agents;
+mod ports;
 mod sign_ins;
 mod switchovers;
 
@@ -103,6 +104,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         operator.run_with_sign_ins().await
     } else if shared.scenario.has_http {
         operator.run_with_http().await
+    } else if shared.scenario.has_ports {
+        operator.run_with_ports().await
     } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {
