@@ -92,7 +92,7 @@ impl Application {
     fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a free port");
         let address = listener.local_addr().expect("failed to get the listener's address");
-        let (sender, manual_requests) = mpsc::channel();
+        let (sender, manual_requests) = mpsc::sync_channel(16);
 
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -103,7 +103,7 @@ impl Application {
         Self { address, manual_requests }
     }
 
-    fn serve(stream: TcpStream, manual_requests: &mpsc::Sender<(String, Wire)>) -> Option<()> {
+    fn serve(stream: TcpStream, manual_requests: &mpsc::SyncSender<(String, Wire)>) -> Option<()> {
         stream.set_read_timeout(Some(READ_TIMEOUT)).ok()?;
         let mut wire = Wire(BufReader::new(stream));
 
