@@ -1,14 +1,12 @@
 //! Agents and datacenters of release 0.5.0 do not know ports, so they must deny a service whose port is restricted.
 
-use std::time::Duration;
-
 use carrack_tests::{
+    backup::Operator,
     cluster::Cluster,
     discovery::Datacenter,
     ports::free_address,
     proxy::{EchoClient, start_echo_server},
     released, wait,
-    wan::Wan,
 };
 
 const PROBLEM: &str = "port_intention_unsupported";
@@ -60,8 +58,8 @@ fn a_level_5_agent_denies_the_whole_service_after_a_forced_write() {
 #[test]
 #[ignore = "run by .ci/full upgrade"]
 fn a_level_5_datacenter_that_joins_later_denies_the_whole_service() {
-    let wan = Wan::new(Duration::ZERO);
-    let primary = Cluster::builder(1).wan(&wan).form();
+    let operator = Operator::new();
+    let primary = operator.form(1);
     for line in ["--allow api web", "--allow * *", "--deny batch web:9090"] {
         run(&primary, &format!("intention create {line}")).unwrap();
     }
@@ -81,6 +79,13 @@ fn a_level_5_datacenter_that_joins_later_denies_the_whole_service() {
 
     let refusal = run(&primary, "intention create --deny batch web:80 --force").unwrap_err();
     assert!(refusal.contains("dc2"), "{refusal}");
+
+    // The older datacenter has only the replacements, which must not become everyone's intentions.
+    run(&secondary, &format!("ca recovery-key {}", operator.recipient)).unwrap();
+    let switchover = ["federation", "switchover", "--to", "dc2", "--recovery-key", "recovery.key"];
+    let command = secondary.any().command(&secondary.token, &switchover).directory(operator.directory());
+    let refusal = command.run().output_or_reason().unwrap_err();
+    assert!(refusal.contains("would lose the intentions for ports"), "{refusal}");
 
     run(&primary, "intention delete batch web:9090").unwrap();
     wait_for_decisions([true; 3]);

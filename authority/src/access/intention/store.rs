@@ -115,6 +115,11 @@ impl Intentions {
         }
     }
 
+    /// Returns whether any intention names a port.
+    pub fn has_ports(&self) -> bool {
+        !self.ports.is_empty()
+    }
+
     /// Returns the ports of `service` that have intentions.
     pub fn ports_of<'a>(&'a self, service: &Name) -> impl Iterator<Item = &'a Party> + Clone + use<'a> {
         let ports = self.ports.get(&service.to_lowercase());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::{
     federation::{Cursor, Datacenter, Table},
     id::{KeyId, Revision},
-    levels::{SWITCHOVER, readers::Reader},
+    levels::{PORT_INTENTIONS, SWITCHOVER, readers::Reader},
     outcome::{Outcome, Rejection},
     recovery::{
         history::{EpochCause, LogPosition},
@@ -59,6 +59,15 @@ impl State {
         }
 
         self.cluster.require_datacenters(&self.federation, SWITCHOVER)?;
+
+        // An older primary would replace the intentions of every datacenter with its own, which have no ports.
+        let target_level = self.cluster.level_of(&Reader::Datacenter(target.name.clone(), target.cluster));
+        if self.access.intentions().has_ports() && target_level < PORT_INTENTIONS {
+            return Err(refusal(format!(
+                "`{to}` would lose the intentions for ports, which need feature level {PORT_INTENTIONS}; upgrade it, \
+                 and run `carrack upgrade finish` there"
+            )));
+        }
         Ok(target)
     }
 
