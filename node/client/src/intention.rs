@@ -168,7 +168,8 @@ pub struct TrafficEdge {
     pub first_seen: String,
     /// When the pair was last reported.
     pub last_seen: String,
-    /// Whether the current intentions would allow a connection to every port.
+    /// Whether the current intentions would allow a connection. Those for a port count only if the most recent
+    /// decision was a denial.
     pub allowed_now: bool,
     /// Whether the default policy decides, because no intention matches the pair.
     pub by_default: bool,
@@ -190,7 +191,7 @@ pub struct ExplainResponse {
     pub allowed: bool,
     /// The reason, in Consul's wording.
     pub reason: String,
-    /// The part of an L7 intention that decided. Can be empty.
+    /// The part of an L7 intention that decided, and a note if the decision depends on the port. Can be empty.
     pub detail: String,
     /// The deciding intention, in the format of `/v1/connect/intentions`.
     pub intention: Option<IntentionEntry>,

@@ -1,6 +1,7 @@
 //! Intentions for one port of a service: through real proxies, in the API, in a secondary, and after a restart.
 
 use carrack_tests::{
+    agent::Agent,
     cluster::Cluster,
     discovery::Datacenter,
     http::Http,
@@ -17,19 +18,20 @@ fn run(cluster: &Cluster, line: &str) -> String {
     cluster.carrack(&Vec::from_iter(line.split(' '))).expect_output()
 }
 
-/// Returns whether `api` may reach `web` on port 80, on port 9090, and without a port.
-fn decisions(client: &Http) -> Result<[bool; 3], String> {
-    let roots = client.read("/v1/connect/ca/roots")?;
+/// Returns whether `api` may reach this port of `web`.
+fn authorize(client: &Http, port: Option<u16>) -> Result<bool, String> {
+    let roots = client.read("/v1/agent/connect/ca/roots")?;
     let api = format!("spiffe://{}/ns/default/dc/dc1/svc/api", roots["TrustDomain"].as_str().unwrap_or_default());
 
-    let mut decisions = [false; 3];
-    for (decision, port) in decisions.iter_mut().zip([Some(80), Some(9090), None]) {
-        let body = json!({ "Target": "web", "Port": port, "ClientCertURI": api });
-        let response = client.send("POST", "/v1/agent/connect/authorize", Some(&body))?;
-        wait::holds(response.status == 200, || response.body.clone())?;
-        *decision = response.json()["Authorized"] == true;
-    }
-    Ok(decisions)
+    let body = json!({ "Target": "web", "Port": port, "ClientCertURI": api });
+    let response = client.send("POST", "/v1/agent/connect/authorize", Some(&body))?;
+    wait::holds(response.status == 200, || response.body.clone())?;
+    Ok(response.json()["Authorized"] == true)
+}
+
+/// Returns the decisions for port 80, for port 9090, and without a port.
+fn decisions(client: &Http) -> Result<[bool; 3], String> {
+    Ok([authorize(client, Some(80))?, authorize(client, Some(9090))?, authorize(client, None)?])
 }
 
 #[track_caller]
@@ -83,7 +85,11 @@ fn a_port_is_its_own_config_entry_with_the_permissions_of_its_service() {
     assert_eq!(decisions(&client), Ok([true, false, false]));
     assert_eq!(client.read("/v1/config/service-intentions/web:9090").unwrap()["Sources"][0]["Precedence"], 12);
 
-    assert!(run(&cluster, "intention explain api web").contains("default/* => default/web:9090"));
+    let explanation = run(&cluster, "intention explain api web");
+    assert!(
+        explanation.contains("default/* => default/web:9090") && explanation.contains("without a port"),
+        "{explanation}"
+    );
     assert_eq!(
         ["api", "prometheus"]
             .map(|source| run(&cluster, &format!("intention check {source} web:9090")).contains("allowed")),
@@ -94,6 +100,16 @@ fn a_port_is_its_own_config_entry_with_the_permissions_of_its_service() {
     assert_eq!(destinations(&matching("name=web")["web"]), ["web:9090", "web"]);
     assert_eq!(destinations(&matching("name=web&all-ports=true")["web"]), ["web:9090", "web:9090", "web"]);
     assert_eq!(destinations(&matching("name=web:80")["web:80"]), ["web"]);
+
+    // A client that ignores ports must not apply these rules to the whole service.
+    let rules = json!({ "Permissions": [{ "Action": "allow", "HTTP": { "PathPrefix": "/" } }] });
+    let path = "/v1/connect/intentions/exact?source=prometheus&destination=web:9090";
+    assert_eq!(client.send("PUT", path, Some(&rules)).unwrap().status, 200);
+    let first = &matching("name=web")["web"][0];
+    assert_eq!(
+        [&first["SourceName"], &first["Action"], &first["Permissions"]],
+        [&json!("prometheus"), &json!("deny"), &Value::Null]
+    );
 
     run(&cluster, r#"acl policy create --name web --rules service"web"{intentions="write",policy="read"}"#);
     let owner = client.with_token(tokens::secret(&tokens::create_with_cli(&cluster, &["--policy", "web"])));
@@ -146,4 +162,18 @@ fn a_secondary_replicates_a_port_and_keeps_it_across_a_restart() {
 
     run(&primary, "intention delete api web:9090");
     wait_for_decisions(&secondary.client(), [true; 3]);
+}
+
+#[test]
+fn a_client_that_needs_the_default_policy_is_suggested_although_a_port_denies_it() {
+    let cluster = Cluster::builder(1).flags(&["--default-intention-policy", "allow"]).form();
+    let directory = tempfile::tempdir().unwrap();
+    let agent = Agent::join(&cluster, "n1", directory.path());
+    run(&cluster, "intention create --deny * web:9090");
+
+    assert_eq!(authorize(&agent.client().with_token(&cluster.token), Some(80)), Ok(true));
+    wait::until("the suggestion", || {
+        let suggestions = run(&cluster, "intention suggest");
+        wait::holds(suggestions.contains("--allow api web\n"), || suggestions)
+    });
 }

@@ -346,7 +346,9 @@ fn destination_party(text: &str, namespace: &str, fallback_namespace: &str) -> R
 
     // One port has one spelling, so that tools find the config entry under the name that they have written.
     let Some(port) = port.parse::<NonZeroU16>().ok().filter(|number| number.to_string() == port) else {
-        return bad("Name: the text after `:` must be a port number from 1 to 65535, as in `web:9090`");
+        return bad(
+            "Name: the text after `:` must be a port number from 1 to 65535 without leading zeros, as in `web:9090`",
+        );
     };
     let Party::Service(service) = party(name, namespace, fallback_namespace)? else {
         return bad("Name: a wildcard cannot have a port: name one service, as in `web:9090`");

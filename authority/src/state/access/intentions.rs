@@ -173,7 +173,7 @@ impl AccessState {
         cluster.require_datacenters(federation, PORT_INTENTIONS)?;
 
         let other_ports = self.intentions.ports_of(port.service()).filter(|other| *other != destination).count();
-        check::has_capacity("ports of one service with intentions", other_ports, PORTS_MAX)
+        check::has_capacity(&format!("ports of `{}` that have intentions", port.service()), other_ports, PORTS_MAX)
     }
 
     /// Checks a source that is a full SPIFFE ID. It must name a service account in the local trust domain, or any

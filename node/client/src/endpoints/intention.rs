@@ -23,7 +23,7 @@ endpoints! {
     MATCH_INTENTIONS: GET "/v1/connect/intentions/match" () -> BTreeMap<String, Vec<IntentionEntry>>, [
         text("by", "Required. `source` or `destination`."),
         text("name", "Required. A service name. It can be repeated up to 32 times."),
-        flag("all-ports", "A destination without a port also matches the intentions that only allow one of its ports."),
+        flag("all-ports", "A destination without a port gets its ports' intentions unchanged, instead of only their denials."),
         INDEX,
         WAIT,
     ];

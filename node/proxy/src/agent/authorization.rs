@@ -106,7 +106,11 @@ impl AgentClient {
             return Ok(Verdict::Allowed);
         };
 
-        let remedy = if destination.is_http { "upgrade the agent" } else { "upgrade the agent and set --http-port" };
+        let remedy = if destination.is_http {
+            "upgrade the agent"
+        } else {
+            "upgrade the agent, and set --http-port for HTTP rules"
+        };
         Ok(Verdict::Denied(format!(
             "{reason}; the agent is an older release, with which an intention with HTTP rules denies every \
              connection, and so does one that restricts a port; to enforce such rules, {remedy}"

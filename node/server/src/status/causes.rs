@@ -144,7 +144,6 @@ const fn priority(code: Code) -> Priority {
         | Code::AuditFailing
         | Code::AuditOverflow
         | Code::AgentCloned
-        | Code::PortIntentionUnsupported
         | Code::AcmeCredentialExposed
         | Code::NamespaceCertificatesUnrevoked
         | Code::CrlIncomplete

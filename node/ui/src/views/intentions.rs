@@ -183,9 +183,13 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
     let mut traffic = traffic::read(visit, scope).await?.unwrap_or_default();
     traffic.retain(|edge| [&edge.source, &edge.destination] == services.each_ref());
 
-    // A plain allow would discard HTTP rules, and cannot help a source whose trust domain is not federated.
-    let is_plain_denial = !decision.allowed
-        && decision.intention.as_ref().is_none_or(|intention| intention.action.as_deref() == Some("deny"));
+    // A plain allow would discard HTTP rules, cannot help a source whose trust domain is not federated, and does not
+    // override the denial of a port.
+    let is_overridable = |intention: &IntentionEntry| {
+        let is_port = |name: &str| without_port(name) != name;
+        intention.action.as_deref() == Some("deny") && (is_port(destination.1) || !is_port(&intention.destination_name))
+    };
+    let is_plain_denial = !decision.allowed && decision.intention.as_ref().is_none_or(is_overridable);
 
     let values = json!({
         "decision": decision, "matching": matching, "traffic": traffic, "existing": existing(visit).await?,

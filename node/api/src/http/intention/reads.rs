@@ -11,8 +11,8 @@ use carrack_authority::{
     State, WatchKey,
     access::acl::rules::Resource,
     access::intention::{
-        Decider, Decision, DefaultPolicy, Intention, Intentions, OWN_FULL_ID, Party, Request, Source, Target,
-        claims::VerifiedClaims, decide, not_federated, parse_service_param,
+        Action, Decider, Decision, DefaultPolicy, Effect, Intention, Intentions, OWN_FULL_ID, Party, Request, Source,
+        Target, claims::VerifiedClaims, decide, not_federated, parse_service_param,
     },
     spiffe::Name,
     text::redacted::Redacted,
@@ -125,18 +125,18 @@ pub(crate) async fn matching(request: RequestContext) -> Reply<BTreeMap<String, 
         view.caller.require(RequiredPermission::IntentionRead(party), view.state())?;
 
         let intentions = view.state().access().intentions();
-        let rows = if is_by_source {
+        let entries = if is_by_source {
             matching_source(intentions, party)
         } else {
             matching_destination(intentions, party, lists_all_ports)
         };
-        matches.insert(name.to_owned(), rows.into_iter().map(|row| intention_entry(row)).collect());
+        matches.insert(name.to_owned(), entries);
     }
 
     Ok(request.json(&matches)?.with_index(index).with_freshness(view.freshness))
 }
 
-fn matching_source<'a>(intentions: &'a Intentions, party: &Party) -> Vec<&'a Arc<Intention>> {
+fn matching_source(intentions: &Intentions, party: &Party) -> Vec<IntentionEntry> {
     let mut rows = match Source::from_party(party) {
         Some(source) => intentions.matching_source(&source),
         // For a wildcard source, as for a wildcard destination, return only the intentions written for that wildcard.
@@ -144,23 +144,24 @@ fn matching_source<'a>(intentions: &'a Intentions, party: &Party) -> Vec<&'a Arc
     };
 
     rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
-    rows
+    rows.into_iter().map(|row| intention_entry(row)).collect()
 }
 
-fn matching_destination<'a>(
-    intentions: &'a Intentions,
-    party: &Party,
-    lists_all_ports: bool,
-) -> Vec<&'a Arc<Intention>> {
-    let Some(target) = Target::from_party(party) else { return intentions.for_destination(party).collect() };
-
-    let is_listed = |row: &&Arc<Intention>| match (row.destination.port(), target.port) {
-        (None, _) => true,
-        (own, Some(_)) => own == target.port,
-        // Consul's clients take the first row that matches their source, so a port must not allow the whole service.
-        (Some(_), None) => lists_all_ports || row.restricts_port(),
+fn matching_destination(intentions: &Intentions, party: &Party, lists_all_ports: bool) -> Vec<IntentionEntry> {
+    let Some(target) = Target::from_party(party) else {
+        return intentions.for_destination(party).map(|row| intention_entry(row)).collect();
     };
-    intentions.matching_destination(target.service).filter(is_listed).collect()
+
+    let to_entry = |row: &Arc<Intention>| match (row.destination.port(), target.port) {
+        // Consul's clients apply the first row that matches their source to the whole service, so a port may only deny.
+        (Some(_), None) if !lists_all_ports => {
+            let denial = Intention { effect: Effect::Action(Action::Deny), ..Intention::clone(row) };
+            row.restricts_port().then(|| intention_entry(&denial))
+        }
+        (Some(own), Some(requested)) if own != requested => None,
+        _ => Some(intention_entry(row)),
+    };
+    intentions.matching_destination(target.service).filter_map(to_entry).collect()
 }
 
 /// `GET /v1/connect/intentions/check`
@@ -240,6 +241,15 @@ pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
 
     let similar_source = similar_source(view.state(), &party, &destination);
     let mut explained = ExplainResponse { similar_source, ..explanation(&decision, &source, default) };
+    if port.is_none()
+        && let Some(row) = rows.iter().find(|row| row.destination.port().is_some())
+    {
+        let hint = format!(
+            "without a port, every port must allow the client; to check one, name it as in {}",
+            row.destination
+        );
+        explained.detail = if explained.detail.is_empty() { hint } else { format!("{}; {hint}", explained.detail) };
+    }
     if let Some(reason) = untrusted_source(&request, view.state(), &party) {
         explained = ExplainResponse { allowed: false, reason, detail: String::new(), ..explained };
     }

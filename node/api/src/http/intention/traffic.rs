@@ -5,8 +5,8 @@ use std::sync::Arc;
 use carrack_authority::{
     State, WatchKey,
     access::{
-        intention::{ClientId, DefaultPolicy, decide},
-        traffic::Flow,
+        intention::{ClientId, Decider, DefaultPolicy, Source, decide},
+        traffic::{Flow, TrafficObservation},
     },
     spiffe::TrustDomain,
 };
@@ -26,13 +26,7 @@ fn traffic_edge(flow: &Flow, state: &State, own_domain: &TrustDomain, default: D
     let is_trusted =
         matches!(client, ClientId::Local(_)) || !partner_roots(state, &observation.source.trust_domain).is_empty();
     let source = client.source().filter(|_| is_trusted);
-    let decided = source.as_ref().map(|source| {
-        let rows: Vec<_> = state.access().intentions().matching(source, &observation.destination).collect();
-        let decision = decide(rows.iter().map(|row| &***row), source, &observation.destination, None, default);
-
-        // An intention for the whole service must not be suggested for a client that has one for a port.
-        (decision.is_allowed, rows.is_empty())
-    });
+    let decided = source.as_ref().map(|source| decide_flow(state, source, observation, default));
     let (allowed_now, by_default) = decided.unwrap_or((false, false));
 
     TrafficEdge {
@@ -48,6 +42,25 @@ fn traffic_edge(flow: &Flow, state: &State, own_domain: &TrustDomain, default: D
         allowed_now,
         by_default,
     }
+}
+
+/// Returns whether a connection would be allowed, and whether that depends on the default policy. Observations have no
+/// port, so the intentions of the service come first.
+fn decide_flow(
+    state: &State,
+    source: &Source<'_>,
+    observation: &TrafficObservation,
+    default: DefaultPolicy,
+) -> (bool, bool) {
+    let service = &observation.destination;
+    let rows = Vec::from_iter(state.access().intentions().matching(source, service).map(|row| &**row));
+    let of_service = rows.iter().copied().filter(|row| row.destination.port().is_none());
+    let decision = decide(of_service, source, service, None, default);
+
+    // An intention for the whole service must not be suggested for a client that is limited to some ports.
+    let is_by_default = matches!(decision.decider, Decider::Default(_)) && (decision.is_allowed || rows.is_empty());
+    let is_denied_by_port = !observation.is_allowed && !decide(rows, source, service, None, default).is_allowed;
+    (decision.is_allowed && !is_denied_by_port, is_by_default)
 }
 
 /// The row fields that `?filter=` can select on.

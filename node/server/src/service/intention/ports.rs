@@ -1,8 +1,11 @@
 //! Agents of 0.5.0 and older do not know ports. If an intention restricts a port, they deny its whole service.
 
+use std::sync::Arc;
+
 use carrack_authority::{
     State,
     access::intention::Intention,
+    federation::Datacenter,
     levels::{PORT_INTENTIONS, readers::Reader},
     spiffe::Name,
 };
@@ -16,7 +19,7 @@ const NAMED_MAX: usize = 10;
 const PROBLEMS_MAX: usize = 20;
 
 /// Refuses a write that would make an older agent deny a service that it runs, unless `is_forced` is set. Returns a
-/// warning if an agent that this datacenter cannot rule out may do so.
+/// warning, because the servers know neither the sidecars' releases nor the agents of other datacenters.
 pub fn check_write(state: &State, intentions: &[Intention], is_forced: bool) -> Result<Option<Warning>, ServiceError> {
     let restriction = intentions.iter().find(|intention| intention.restricts_port());
     let Some(service) = restriction.and_then(|intention| intention.destination.service()) else { return Ok(None) };
@@ -27,19 +30,17 @@ pub fn check_write(state: &State, intentions: &[Intention], is_forced: bool) -> 
 
     if !is_forced && let Some(agents) = state.agents_without_ports().get(service) {
         return Err(ServiceError::Conflict(format!(
-            "the agents on {} do not support ports, so this intention would make them deny every client of {service}; \
-             upgrade them, or repeat the command with --force (`?force=true` in the API)",
+            "this intention would deny every client of {service} on {}, whose agent does not support ports; \
+             upgrade that agent, or repeat the command with --force (`?force=true` in the API)",
             list(agents)
         )));
     }
 
-    let cluster = state.cluster();
-    let has_older_agent =
-        cluster.agents().any(|agent| cluster.level_of(&Reader::Agent(agent.public_key)) < PORT_INTENTIONS);
-    let has_other_datacenter = state.federation().datacenters().next().is_some();
-
-    let text = format!("An agent of 0.5.0 or older, in any datacenter, now denies every client of {service}.");
-    Ok((has_older_agent || has_other_datacenter).then(|| Warning::new(WarningCode::ProxyRequirement, text)))
+    let text = format!(
+        "Check that {service} has no sidecar or agent of 0.5.0 or older. Such a proxy, or an Envoy configuration from \
+         that release, applies this intention to every port. Such an agent denies every client."
+    );
+    Ok(Some(Warning::new(WarningCode::ProxyRequirement, text)))
 }
 
 /// Describes each service that an older agent or datacenter denies entirely.
@@ -53,8 +54,8 @@ pub(crate) fn problems(state: &State) -> Vec<String> {
     for (service, agents) in &state.agents_without_ports() {
         if let Some(restriction) = intentions.port_restriction(service) {
             problems.push(format!(
-                "the agents on {} deny every client of {service}, because they do not support the intentions of {}. \
-                 Upgrade them, or delete those intentions",
+                "every client of {service} is denied on {}, whose agent does not support the intentions of {}. \
+                 Upgrade that agent, or delete those intentions",
                 list(agents),
                 restriction.destination
             ));
@@ -62,11 +63,19 @@ pub(crate) fn problems(state: &State) -> Vec<String> {
     }
     problems.truncate(PROBLEMS_MAX);
 
-    // A datacenter can join, or return from a backup, after a port was restricted.
-    let is_primary = state.cluster().primary().is_none();
-    if is_primary && let Err(refusal) = state.cluster().require_datacenters(state.federation(), PORT_INTENTIONS) {
-        problems
-            .push(format!("an older datacenter denies every client of each service with a restricted port; {refusal}"));
+    // A datacenter can join after a port was restricted.
+    let is_older = |other: &&Arc<Datacenter>| {
+        state.cluster().level_of(&Reader::Datacenter(other.name.clone(), other.cluster)) < PORT_INTENTIONS
+    };
+    let older = Vec::from_iter(state.federation().datacenters().filter(is_older).map(|other| &other.name));
+
+    if state.cluster().primary().is_none() && !older.is_empty() {
+        problems.push(format!(
+            "every client of {} is denied in {}, because intentions for ports need feature level {PORT_INTENTIONS}. \
+             Upgrade the servers there, and run `carrack upgrade finish`",
+            list(intentions.port_restrictions().map(|(service, _)| service)),
+            list(older)
+        ));
     }
     problems
 }
@@ -75,5 +84,5 @@ fn list<'a>(names: impl IntoIterator<Item = &'a Name>) -> String {
     let mut names = names.into_iter().map(Name::as_str);
     let named = Vec::from_iter(names.by_ref().take(NAMED_MAX)).join(", ");
 
-    if names.next().is_some() { format!("{named} and other hosts") } else { named }
+    if names.next().is_some() { format!("{named} and others") } else { named }
 }
