@@ -2,7 +2,7 @@
 //! callers can pass untrusted values.
 //!
 //! A failed write does not interrupt a command, which may be between two steps of a procedure. The remaining output is
-//! discarded, and [`Output::finish`] reports the failure afterwards.
+//! discarded, and `Output::finish` reports the failure afterwards.
 
 pub(crate) mod field;
 pub mod secret_file;
