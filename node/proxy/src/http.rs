@@ -118,7 +118,7 @@ async fn serve_until_closed(session: &Arc<Session>) -> io::Result<()> {
         "closing a connection because the application failed during a request, or does not support the client's protocol"
     );
 
-    // The client reconnects at once. If the application is down, that connection must go to another instance.
+    // The client reconnects immediately. If the application is down, that connection must go to another instance.
     session.port.health.application.next_probe_succeeds().await;
     if is_clean {
         return close(session).await;

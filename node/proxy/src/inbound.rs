@@ -42,7 +42,7 @@ pub(super) struct Inbound {
     health: Arc<Health>,
 }
 
-/// The way in which a connection has ended without an error.
+/// The reason why a connection closes, other than an error.
 pub(crate) enum Ending {
     Closed,
     /// The proxy must reset the connection for this reason.

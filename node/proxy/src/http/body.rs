@@ -24,7 +24,7 @@ pub(super) struct RequestBody {
     pub(super) incoming: Incoming,
     pub(super) request: Arc<OpenRequest>,
     pub(super) is_http2: bool,
-    /// Completes when the client may be told to send the body. hyper sends `100 Continue` on the first read.
+    /// Completes when the proxy may send `100 Continue`. hyper sends it on the first read of the body.
     pub(super) permission: Option<BoxFuture<'static, ()>>,
 }
 

@@ -74,7 +74,7 @@ fn check_rejected_by_parser(session: &Arc<Session>, error: hyper::Error) -> Resu
 struct Connections {
     forwarder: Arc<Forwarder>,
     from_client: server::Connection<TokioIo<Transport>, SharedForwarder>,
-    /// `None` once the application's connection can carry no more requests.
+    /// `None` once the application's connection can no longer carry requests.
     to_application: Option<client::Connection<TokioIo<Transport>, RequestBody>>,
     is_half_closed: bool,
     is_closing: bool,

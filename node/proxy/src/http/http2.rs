@@ -37,7 +37,7 @@ const RESPONSES_WINDOW_BYTES: u32 = 2 * STREAMS_MAX * RESPONSE_WINDOW_BYTES;
 const STREAM_ERRORS_MAX: usize = 1 << 16;
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
-/// Runs hyper's background work inside the connection's task, so that it ends with the connection.
+/// Runs hyper's background work inside the connection's task, so that closing the connection cancels it.
 #[derive(Clone)]
 struct ConnectionExecutor(mpsc::Sender<BoxFuture<'static, ()>>);
 

@@ -63,7 +63,7 @@ struct LatencyLabels {
 
 pub(crate) struct RequestMetrics {
     requests: Family<RequestLabels, Counter>,
-    /// The number of requests that had no label set of their own yet.
+    /// The number of requests whose label set did not exist yet.
     label_sets: AtomicUsize,
     response_seconds: Family<LatencyLabels, Histogram, fn() -> Histogram>,
     latency_peers: LabelValues<PEERS_MAX>,

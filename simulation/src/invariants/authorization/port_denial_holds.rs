@@ -7,7 +7,7 @@ use crate::world::shared::RunContext;
 
 pub(crate) const NAME: &str = "port_denial_holds";
 
-/// The ports that the agents are asked about. `None` is a caller that passes no port.
+/// The ports in the authorization requests. `None` is a caller that passes no port.
 pub(crate) const ASKED_PORTS: [Option<u16>; 4] = [Some(80), Some(9090), Some(1), None];
 
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ pub(crate) struct HttpModel {
     pub(crate) latest: u64,
     /// The oldest version that the proxies may still use, with the incarnation of the agent that sent it.
     pub(crate) confirmed: (u64, u32),
-    /// Whether the faults have ended, and the proxies have recovered from them.
+    /// Whether the faults are healed, and the proxies have recovered from them.
     pub(crate) is_calm: bool,
     pub(crate) is_stopping: bool,
     pub(crate) observed: ObservedRequests,

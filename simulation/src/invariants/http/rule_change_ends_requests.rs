@@ -1,4 +1,4 @@
-//! Invariant: once a proxy has received a change, it starts no request that the change denies, and forwards no more of a
+//! Invariant: once a proxy has received a change, it starts no request that the change denies, and stops forwarding a
 //! denied response.
 
 use super::model::last_version_allowing;

@@ -1,4 +1,4 @@
-//! A program that keeps asking its agent whether `api` may reach each port of `web`.
+//! A program that repeatedly requests its agent's decision for `api` and each port of `web`.
 
 use std::time::Duration;
 

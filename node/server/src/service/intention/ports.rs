@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 10;
 /// Maximum number of services that the status names.
 const PROBLEMS_MAX: usize = 20;
 
-/// Refuses a write that would make an older agent deny a service that it runs, unless `is_forced` is set. Returns a
+/// Refuses a write after which an older agent would deny a service that it runs, unless `is_forced` is set. Returns a
 /// warning, because the servers know neither the sidecars' releases nor the agents of other datacenters.
 pub fn check_write(state: &State, intentions: &[Intention], is_forced: bool) -> Result<Option<Warning>, ServiceError> {
     let restriction = intentions.iter().find(|intention| intention.restricts_port());

@@ -78,7 +78,7 @@ impl GrpcMesh {
         assert_eq!(trailers.expect("the response has no trailers")["grpc-status"], "0");
     }
 
-    /// Waits until exactly one call has started its response, and has ended with this gRPC status.
+    /// Waits until exactly one call has started its response, and has finished with this gRPC status.
     #[track_caller]
     fn wait_for_call_with_status(&self, grpc_status: &str) {
         wait::until(&format!("a call with the status {grpc_status}"), || {

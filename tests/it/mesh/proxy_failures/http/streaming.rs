@@ -1,4 +1,4 @@
-//! HTTP/1 bodies, and connections that end during a request. A client must observe what it would without a proxy.
+//! HTTP/1 bodies, and connections that close during a request. A client must observe what it would without a proxy.
 
 use std::net::Shutdown;
 
