@@ -180,6 +180,9 @@ pub enum Command {
     Intention(intention::IntentionCommand),
     /// Show observed traffic between services, and which intention allowed or denied it
     Edges(intention::traffic::EdgesArgs),
+    /// Check each step of a connection between two services, and show the first fault with its repair. Exits with 3 for a
+    /// fault, and with 1 if a step is unknown
+    Diagnose(intention::diagnose::DiagnoseArgs),
     /// Prepare a Kubernetes namespace for strict transparent mTLS
     #[command(subcommand)]
     Mtls(intention::mtls::MtlsCommand),
@@ -275,7 +278,7 @@ pub fn run(
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         // The problems have already been printed to standard output.
-        Err(error @ CliError::Problems) => ExitCode::from(error.exit_code()),
+        Err(error @ (CliError::Problems | CliError::Inconclusive)) => ExitCode::from(error.exit_code()),
         Err(error) => {
             let is_json = cli.format == Format::Json && error.exit_code() != 0;
             let report = if is_json { error.json_report(redact) } else { error.redacted_report(redact) };
@@ -419,6 +422,7 @@ async fn run_remote_command(
         Command::Jwt(command) => command.run(client, output).await,
         Command::Bundle(command) => command.run(client, output).await,
         Command::Edges(arguments) => arguments.run(client, output).await,
+        Command::Diagnose(arguments) => arguments.run(client, output).await,
         Command::Mtls(command) => command.run(client, output).await,
         Command::Sign(arguments) => arguments.run(client, output).await,
         Command::Acl(command) => command.run(client, output).await,

@@ -44,6 +44,10 @@ pub mod workload {
 /// The gRPC API that carrack's built-in proxy calls on the agent's Unix socket.
 pub mod socket {
     tonic::include_proto!("carrack.socket.v1");
+
+    /// The metadata with which `carrack proxy` requests only its own service's certificate from the Workload API.
+    /// Agents before feature level 6 ignore it.
+    pub const ONLY_SERVICE_KEY: &str = "carrack-only-service";
 }
 
 /// The messages of the service catalog, and the discovery service on the agent's Unix socket.
@@ -54,6 +58,11 @@ pub mod catalog {
 /// The data of transparent mTLS, and its service on a pod agent's Unix socket.
 pub mod mesh {
     tonic::include_proto!("carrack.mesh.v1");
+}
+
+/// Live traffic and the state of proxies.
+pub mod traffic {
+    tonic::include_proto!("carrack.traffic.v1");
 }
 
 /// gRPC's health checking protocol.

@@ -33,6 +33,7 @@ mod rotation;
 mod scale;
 mod soak;
 mod tokens;
+mod traffic;
 mod ui;
 
 use clap::{Parser, Subcommand};
@@ -76,6 +77,8 @@ enum Benchmark {
     Agents(agents::AgentsArguments),
     /// Raft entries and the issuing rate while many agents acknowledge a new root
     Acknowledgements(acknowledgements::AcknowledgementsArguments),
+    /// The issuing rate and the servers' memory while many agents report their live traffic, and while they are silent
+    Traffic(traffic::TrafficArguments),
     /// Time until many agents have received and acknowledged a new CRL
     Crls(crls::CrlsArguments),
     /// Time until a new root is active, and until the agents of several datacenters have renewed their leaves
@@ -110,6 +113,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Intentions(arguments) => intentions::run(&arguments),
         Benchmark::Agents(arguments) => agents::run(&arguments),
         Benchmark::Acknowledgements(arguments) => acknowledgements::run(&arguments),
+        Benchmark::Traffic(arguments) => traffic::run(&arguments),
         Benchmark::Crls(arguments) => crls::run(&arguments),
         Benchmark::Rotation(arguments) => rotation::run(&arguments),
         Benchmark::Proxy(arguments) => proxy::run(&arguments),

@@ -1,5 +1,6 @@
 //! Service discovery, carrack's proxy and gateway, and the proxies of Linkerd and Istio.
 
+mod diagnosis;
 mod discovery;
 mod gateway;
 mod proxies;

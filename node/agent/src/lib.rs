@@ -21,6 +21,7 @@ pub mod join;
 pub mod known_revocations;
 pub mod leaf_cache;
 pub mod leaf_source;
+pub mod live_traffic;
 pub mod registration;
 pub mod remote_leaf_source;
 pub mod server_connection;

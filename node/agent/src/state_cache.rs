@@ -57,7 +57,7 @@ pub use self::{
     settings::Settings,
 };
 use self::{catalog_watch::CatalogTopics, not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
-use crate::{known_revocations::KnownRevocations, trust_report::TrustReport};
+use crate::{known_revocations::KnownRevocations, live_traffic::LiveTraffic, trust_report::TrustReport};
 
 /// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
 /// leaf on one host. A server's per-agent limit is slightly higher.
@@ -213,6 +213,7 @@ pub struct StateCache {
     crls: CrlSubscriptions,
     programs: Programs,
     own_pod: OwnPod,
+    live_traffic: Arc<LiveTraffic>,
     settings: Settings,
     /// The reason why each definition file is not fully registered.
     definition_errors: Mutex<Vec<String>>,
@@ -240,6 +241,7 @@ impl StateCache {
             crls: CrlSubscriptions::default(),
             programs: Programs::default(),
             own_pod: OwnPod::default(),
+            live_traffic: Arc::default(),
             settings: Settings::default(),
             definition_errors: Mutex::default(),
             trust_report: watch::Sender::new(None),
@@ -256,6 +258,10 @@ impl StateCache {
     /// Returns the programs that read this agent's certificate files.
     pub const fn programs(&self) -> &Programs {
         &self.programs
+    }
+
+    pub const fn live_traffic(&self) -> &Arc<LiveTraffic> {
+        &self.live_traffic
     }
 
     pub const fn own_pod(&self) -> &OwnPod {

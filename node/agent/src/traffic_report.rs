@@ -1,26 +1,28 @@
-//! Reports to a server the service-to-service connections for which this agent has made authorization decisions.
+//! Reports to a server the connections that this agent has decided on, and the live traffic of its proxies.
 
 use std::{cell::Cell, time::Duration};
 
 use carrack_authority::access::traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation};
 use carrack_base::{
     grpc_client::{call_with_timeout, failure_reason},
+    live_traffic::{Counts, Pair, REPORT_INTERVAL},
     log,
     telemetry::traffic::Traffic,
 };
 use carrack_proto::{
     agent::{self, agents_client::AgentsClient},
     convert::{agent::traffic_to_wire, mesh},
+    traffic::{Sample, Samples},
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status};
 
-use crate::server_connection::ServerLink;
+use crate::{live_traffic::LiveTraffic, server_connection::ServerLink};
 
-/// The interval over which decisions are batched into one report.
-const BATCH_INTERVAL: Duration = Duration::from_secs(10);
 /// A server refuses a message above 64 KiB, and would refuse each retry too.
 const REPORT_BYTES_MAX: usize = 60 << 10;
+/// The share of the live traffic in one report. Further samples follow in their own reports.
+const SAMPLES_BYTES_TARGET: usize = 16 << 10;
 /// The size of one flow in a report, without its strings.
 const FLOW_BYTES: usize = 40;
 /// Timeout for a server to accept a report.
@@ -29,34 +31,80 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Sends traffic reports until the future is dropped.
-pub async fn report(link: &ServerLink, traffic: &Traffic) {
+pub async fn report(link: &ServerLink, traffic: &Traffic, live: &LiveTraffic) {
+    let mut reported_at = Instant::now();
+
     loop {
-        if traffic.is_empty() {
-            traffic.wait_for_new_flow().await;
+        while traffic.is_empty() && live.is_idle() {
+            tokio::select! {
+                biased;
+                () = traffic.wait_for_new_flow() => {}
+                () = live.wait_for_counts() => {}
+            }
+            reported_at = Instant::now();
         }
-        sleep(BATCH_INTERVAL).await;
 
-        let ports = traffic.take_ports();
-        let encoded_ports =
-            ports.as_ref().map(|ports| mesh::encode(&mesh::port_report_to_wire(ports))).unwrap_or_default();
-        let flows = take_flows(traffic, REPORT_BYTES_MAX.saturating_sub(encoded_ports.len()));
-        let message = agent::Traffic { ports: encoded_ports, ..traffic_to_wire(&flows) };
+        // The servers derive rates from the number of reports, so the time of a call must not extend the interval.
+        sleep_until(reported_at + REPORT_INTERVAL).await;
+        let started_at = std::mem::replace(&mut reported_at, Instant::now());
 
-        let send = async {
-            let channel = link.channel(REPORT_TIMEOUT).await;
-            let mut client = AgentsClient::new(channel.ok_or_else(|| Status::unavailable("no server is reachable"))?);
-            call_with_timeout(REPORT_TIMEOUT, message, |request| async move { client.report(request).await }).await
-        };
-
-        if let Err(status) = send.await {
+        let mut counts = Vec::from_iter(live.take_counts());
+        if let Err(status) = send_reports(link, traffic, &mut counts).await {
             log::debug!(reason = failure_reason(&status), "cannot send the traffic report; retrying later");
-            flows.into_iter().for_each(|flow| traffic.add(flow));
-            ports.into_iter().for_each(|ports| traffic.add_ports(ports));
+            live.record_gap(counts.into_iter(), reported_at - started_at);
+
             if status.code() == Code::Unimplemented {
                 sleep(UNSUPPORTED_RETRY_DELAY).await;
             }
         }
     }
+}
+
+/// After an error, `traffic` has its flows again, and `counts` keeps those that were not sent.
+async fn send_reports(link: &ServerLink, traffic: &Traffic, counts: &mut Vec<(Pair, Counts)>) -> Result<(), Status> {
+    let ports = traffic.take_ports();
+    let encoded_ports = ports.as_ref().map(|ports| mesh::encode(&mesh::port_report_to_wire(ports))).unwrap_or_default();
+    let first = first_samples(counts);
+    let samples = mesh::encode(&first);
+    let flows = take_flows(traffic, REPORT_BYTES_MAX.saturating_sub(encoded_ports.len() + samples.len()));
+
+    if let Err(status) = send(link, agent::Traffic { ports: encoded_ports, samples, ..traffic_to_wire(&flows) }).await {
+        flows.into_iter().for_each(|flow| traffic.add(flow));
+        ports.into_iter().for_each(|ports| traffic.add_ports(ports));
+        return Err(status);
+    }
+    counts.drain(..first.samples.len());
+
+    while !counts.is_empty() {
+        let next = first_samples(counts);
+        send(link, agent::Traffic { samples: mesh::encode(&next), ..agent::Traffic::default() }).await?;
+        counts.drain(..next.samples.len());
+    }
+    Ok(())
+}
+
+async fn send(link: &ServerLink, message: agent::Traffic) -> Result<(), Status> {
+    let channel = link.channel(REPORT_TIMEOUT).await;
+    let mut client = AgentsClient::new(channel.ok_or_else(|| Status::unavailable("no server is reachable"))?);
+
+    call_with_timeout(REPORT_TIMEOUT, message, |request| async move { client.report(request).await }).await.map(drop)
+}
+
+/// Converts as many of the counts as one report takes.
+fn first_samples(counts: &[(Pair, Counts)]) -> Samples {
+    let mut samples = Vec::new();
+    let mut bytes = 0;
+
+    for (pair, counts) in counts {
+        let sample = Sample { pair: Some(pair.to_wire()), counts: Some(counts.to_wire()), ..Sample::default() };
+        bytes += mesh::encode(&sample).len();
+        samples.push(sample);
+
+        if bytes >= SAMPLES_BYTES_TARGET {
+            break;
+        }
+    }
+    Samples { samples }
 }
 
 /// Removes the flows for one report.

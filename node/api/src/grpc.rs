@@ -8,6 +8,7 @@ mod federation;
 mod formation;
 mod forwarded_requests;
 mod peer_calls;
+mod peer_traffic;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,6 +18,7 @@ use carrack_proto::{
         certificates_server::CertificatesServer, cluster_server::ClusterServer, federation_server::FederationServer,
         formation_server::FormationServer, peer_calls_server::PeerCallsServer,
     },
+    traffic::peer_traffic_server::PeerTrafficServer,
 };
 use carrack_server::{context::ServerContext, federation::wan::WAN_MESSAGE_BYTES_MAX};
 use tonic::{
@@ -35,6 +37,7 @@ use self::{
     formation::FormationService,
     forwarded_requests::AgentCallsService,
     peer_calls::PeerCallsService,
+    peer_traffic::PeerTrafficService,
 };
 use crate::{http::ApiState, wan};
 
@@ -85,6 +88,7 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
     let federation = FederationServer::new(FederationService::new(context.clone()));
     let formation = FormationServer::new(FormationService::for_member(context.clone()));
     let peer_calls = PeerCallsServer::new(PeerCallsService::new(api_state.clone()));
+    let peer_traffic = PeerTrafficServer::new(PeerTrafficService(context.clone()));
 
     let calls = CallsServer::new(AgentCallsService::new(api_state.clone(), context.stopped.clone()));
     let calls = calls.max_decoding_message_size(wan::REQUEST_BYTES_MAX);
@@ -105,6 +109,7 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
         .add_service(federation.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(formation.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(peer_calls.max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(peer_traffic.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(calls)
 }
 

@@ -17,6 +17,7 @@ mod identities;
 mod jwt_svids;
 mod mesh;
 mod proxy_decisions;
+mod proxy_reports;
 mod registration;
 mod sds;
 mod sidecar;
@@ -35,7 +36,8 @@ use carrack_proto::{
     catalog::discovery_server::DiscoveryServer, envoy_auth::authorization_server::AuthorizationServer,
     envoy_endpoints::endpoint_discovery_service_server::EndpointDiscoveryServiceServer,
     envoy_secrets::secret_discovery_service_server::SecretDiscoveryServiceServer, mesh::mesh_server::MeshServer,
-    socket::connections_server::ConnectionsServer, workload::spiffe_workload_api_server::SpiffeWorkloadApiServer,
+    socket::connections_server::ConnectionsServer, traffic::proxy_reports_server::ProxyReportsServer,
+    workload::spiffe_workload_api_server::SpiffeWorkloadApiServer,
 };
 use tokio::sync::watch;
 use tonic::{Request, Status, service::Routes};
@@ -49,6 +51,7 @@ use self::{
     ext_authz::Authorization,
     identities::Identities,
     mesh::Mesh,
+    proxy_reports::ProxyReports,
     sds::Secrets,
     workload_api::WorkloadApi,
 };
@@ -107,10 +110,12 @@ impl Socket {
         let connections = ConnectionsServer::new(Connections::new(identities.clone()));
         let discovery = DiscoveryServer::new(Discovery::new(identities.clone()));
         let mesh = MeshServer::new(Mesh::new(identities.clone()));
+        let reports = ProxyReportsServer::new(ProxyReports::new(identities.clone()));
         let routes = Routes::new(SpiffeWorkloadApiServer::new(WorkloadApi::new(identities.clone())))
             .add_service(connections.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(discovery.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(mesh.max_decoding_message_size(REQUEST_BYTES_MAX))
+            .add_service(reports.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(secrets.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(endpoints.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(authorization.max_decoding_message_size(REQUEST_BYTES_MAX));

@@ -28,6 +28,7 @@ pub mod jwt;
 pub mod keys;
 pub mod leaf_files;
 pub mod limits;
+pub mod live_traffic;
 pub mod loaded_trust;
 pub mod local_sockets;
 pub mod log;

@@ -5,6 +5,7 @@ mod authorization;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_authority::{
+    id::Serial,
     key::Der,
     spiffe::{Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
@@ -26,12 +27,15 @@ use carrack_base::{
 };
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
-    socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
+    socket::{Change, ChangesRequest, ONLY_SERVICE_KEY, connections_client::ConnectionsClient},
     workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 
 pub(crate) use self::authorization::{Destination, Verdict};
@@ -79,6 +83,8 @@ pub(super) struct AgentClient {
     identity: watch::Sender<Option<ProxyIdentity>>,
     /// The expiry time of the proxy's leaf.
     not_after: watch::Sender<Option<Timestamp>>,
+    /// The serial number of that leaf, and the time at which it arrived.
+    certificate: Mutex<Option<(Serial, Instant)>>,
     /// The connection to the agent, while the agent is reachable.
     channel: watch::Sender<Option<Channel>>,
     /// The last error from the agent or from connecting to it.
@@ -99,6 +105,7 @@ impl AgentClient {
             mesh,
             identity,
             not_after: watch::Sender::new(None),
+            certificate: Mutex::default(),
             channel,
             last_error: Mutex::default(),
         }
@@ -123,6 +130,20 @@ impl AgentClient {
             // This cannot fail, because `self` owns the sender.
             drop(identity.changed().await);
         }
+    }
+
+    /// Returns the service that the proxy represents, or the one that it has requested.
+    pub(super) fn service(&self) -> Option<Name> {
+        let identity = self.identity.borrow().as_ref().map(|identity| identity.service.clone());
+        identity.or_else(|| self.requested.lock().clone())
+    }
+
+    pub(super) fn certificate(&self) -> Option<(Serial, Instant)> {
+        *self.certificate.lock()
+    }
+
+    pub(super) fn last_error(&self) -> String {
+        self.last_error.lock().clone()
     }
 
     /// Returns the expiry time of the proxy's leaf, if that time has passed.
@@ -161,7 +182,11 @@ impl AgentClient {
         self.channel.send_replace(connected.as_ref().ok().cloned());
 
         let channel = connected?;
-        let request = workload_request(X509svidRequest {});
+        let mut request = workload_request(X509svidRequest {});
+        if let Some(service) = self.requested.lock().as_ref().and_then(|service| service.as_str().parse().ok()) {
+            request.metadata_mut().insert(ONLY_SERVICE_KEY, service);
+        }
+
         let mut responses = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
         while let Some(response) = responses.message().await? {
             self.install_svid(response.svids)?;
@@ -221,11 +246,15 @@ impl AgentClient {
         let datacenter = id.datacenter().cloned().ok_or_else(|| Status::internal(format!("{id} has no datacenter")))?;
         let chain = certificates(&svid.x509_svid)?;
         let leaf = chain.first().ok_or_else(|| Status::internal("the agent sent an empty certificate chain"))?;
-        let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(|error| internal(&error))?.not_after;
+        let CertificateFacts { not_after, serial, .. } =
+            CertificateFacts::read(leaf.as_bytes()).map_err(|error| internal(&error))?;
 
         let credential = ServerCredential { key: key(&svid)?, chain_pem: encode_certificates(&chain) };
         self.mesh.set_identity(&credential, id.trust_domain.clone()).map_err(|error| internal(&error))?;
         self.not_after.send_replace(Some(not_after));
+        if self.certificate().is_none_or(|(known, _)| known != serial) {
+            *self.certificate.lock() = Some((serial, Instant::now()));
+        }
 
         let fingerprint = Sha256::digest(leaf.as_bytes()).into();
         let identity = ProxyIdentity { service, datacenter, trust_domain: id.trust_domain, fingerprint };

@@ -13,9 +13,10 @@ use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 use carrack_authority::spiffe::Name;
 use carrack_base::{
     config::networks::Networks,
+    live_traffic::Cause,
     log,
     network::relay::{BoxedRelayStream, RelayNetwork},
-    tls::mesh::CertificateRejected,
+    tls::mesh::{CertificateRejected, NoGatewayRoute},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -63,6 +64,14 @@ pub(super) enum Selection {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Declined(pub(super) &'static str);
+
+/// The error of a connection for which no address has worked.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+struct AllAttemptsFailed {
+    cause: Cause,
+    text: String,
+}
 
 /// The addresses of one destination.
 pub(super) struct Endpoints {
@@ -159,6 +168,7 @@ impl Endpoints {
         let mut tried = self.state.lock().start_connection();
         let mut running = Vec::<(Target, Availability)>::new();
         let mut failures = Vec::new();
+        let mut cause = None;
         let mut attempts = FuturesUnordered::new();
         let mut next_at = Instant::now();
         let mut failover_at = Instant::now() + FAILOVER_DELAY;
@@ -203,7 +213,7 @@ impl Endpoints {
             }
 
             if attempts.is_empty() && !is_resolving && !awaits_list {
-                return Err(self.error(failures));
+                return Err(self.error(failures, cause));
             }
 
             tokio::select! {
@@ -220,13 +230,16 @@ impl Endpoints {
                     Err(error) => {
                         self.record_failure(target, &error);
                         failures.push(format!("{}: {error}", self.describe(target)));
+                        if cause.is_none_or(|known| known == Cause::Unreachable) {
+                            cause = Some(failure_cause(&error));
+                        }
                         running.retain(|(other, _)| *other != target);
                         next_at = Instant::now();
                     }
                 },
                 () = sleep_until(deadline) => {
                     failures.insert(0, format!("the connection timed out after {} s", CONNECT_TIMEOUT.as_secs()));
-                    return Err(self.error(failures));
+                    return Err(self.error(failures, cause.or(Some(Cause::Unreachable))));
                 }
                 () = sleep_until(next_at), if now < next_at => {}
                 () = sleep_until(failover_at), if now < failover_at && self.groups.len() > 1 => {}
@@ -278,9 +291,21 @@ impl Endpoints {
         }
     }
 
-    fn error(&self, mut failures: Vec<String>) -> io::Error {
+    /// Returns the reason why the catalog gives no group an address, and whether the agent has refused a subscription.
+    pub(super) fn catalog_problem(&self) -> Option<(String, bool)> {
+        let state = self.state.lock();
+        let problems = state.catalog_groups.values().filter_map(|group| group.check_has_address().err());
+        let problems = Vec::from_iter(problems);
+
+        let first = problems.first().filter(|_| problems.len() == self.groups.len())?;
+        Some((first.to_string(), first.is_refusal()))
+    }
+
+    /// `cause` is `None` if there was no address to try.
+    fn error(&self, mut failures: Vec<String>, cause: Option<Cause>) -> io::Error {
         let lookup_error = |host: &Host| Some(format!("cannot resolve {}: {}", host.name, host.lookup_error.as_ref()?));
         failures.extend(self.state.lock().hosts.iter().filter_map(lookup_error));
+        let cause = cause.unwrap_or(if failures.is_empty() { Cause::NoInstance } else { Cause::Unreachable });
 
         // Several datacenters share the list of gateways, and therefore its error.
         let catalog_error = |group: &CatalogGroup| Some(group.check_has_address().err()?.to_string());
@@ -290,7 +315,7 @@ impl Endpoints {
             let more = failures.split_off(REPORTED_FAILURES_MAX).len();
             failures.push(format!("and {more} more"));
         }
-        io::Error::other(failures.join("; "))
+        io::Error::other(AllAttemptsFailed { cause, text: failures.join("; ") })
     }
 
     fn record_failure(&self, target: Target, error: &io::Error) {
@@ -337,8 +362,24 @@ impl Endpoints {
     }
 }
 
-fn is_caused_by<E: std::error::Error + 'static>(error: &io::Error) -> bool {
+pub(super) fn is_caused_by<E: std::error::Error + 'static>(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<E>())
+}
+
+/// Classifies the error of an outbound connection or of its handshake.
+pub(super) fn failure_cause(error: &io::Error) -> Cause {
+    if let Some(failed) = error.get_ref().and_then(|inner| inner.downcast_ref::<AllAttemptsFailed>()) {
+        failed.cause
+    } else if is_caused_by::<CertificateRejected>(error) {
+        Cause::CertificateRejected
+    } else if is_caused_by::<NoGatewayRoute>(error) {
+        Cause::NoRoute
+    } else if error.kind() == io::ErrorKind::InvalidData {
+        // rustls reports an alert or a malformed record with this kind.
+        Cause::Handshake
+    } else {
+        Cause::Unreachable
+    }
 }
 
 pub(super) async fn within_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -11,7 +11,10 @@ use std::sync::{
 use axum::{Router, http::StatusCode, routing::get};
 use carrack_authority::time::Timestamp;
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use self::check::{HealthCheck, Schedule};
 use crate::{
@@ -146,6 +149,16 @@ impl Health {
         while !self.authorization.is_confirmed_up().await {
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Returns the reason why the proxy has not opened its listeners yet.
+    pub(super) fn start_problem(&self) -> Option<String> {
+        self.check_started().err().map(|reason| reason.to_string())
+    }
+
+    /// Returns the time at which a dependency last went down or came up.
+    pub(super) fn changed_at(&self) -> Option<Instant> {
+        self.authorization.changed_at().max(self.application.changed_at())
     }
 
     fn check_started(&self) -> Result<(), Unavailable> {

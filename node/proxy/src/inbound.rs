@@ -8,10 +8,12 @@ use std::{io, num::NonZeroU16, sync::Arc};
 
 use carrack_base::{
     address::Address,
+    live_traffic::{Cause, Role},
     log,
     network::relay::{BoxedRelayStream, RelayListener},
     tls::mesh::MeshPeer,
 };
+use carrack_proto::traffic::{InboundPort, ProxyStatus};
 use futures::TryFutureExt;
 use tokio::sync::Semaphore;
 
@@ -56,6 +58,16 @@ impl Inbound {
         Arc::new(Self { clients, destination, to, application, http })
     }
 
+    /// Adds the application's port and state to a status.
+    pub(super) fn describe(&self, status: &mut ProxyStatus) {
+        let is_http = self.destination.is_http;
+        status.ports.extend(self.destination.port.map(|port| InboundPort { number: port.get().into(), is_http }));
+
+        if self.clients.health.application.is_known_down() {
+            status.down_application.clone_from(&self.to);
+        }
+    }
+
     /// Probes the application, until the future is dropped.
     pub(super) async fn run_health_check(self: Arc<Self>) {
         self.clients.health.application.run(|| self.application.probe().map_ok(drop)).await;
@@ -92,6 +104,9 @@ impl Inbound {
         let program = Box::pin(self.application.connect()).await.inspect_err(|error| {
             log::warn!(to = self.to, %error, "cannot connect to the application behind this proxy");
             self.clients.health.application.mark_down(error);
+
+            let traffic = self.clients.metrics.traffic.verified_peer(Role::Destination, &open.peer);
+            traffic.refuse(Cause::ApplicationDown, &error.to_string(), self.destination.port.map(NonZeroU16::get));
         })?;
         self.clients.serve(client, program, open, &name, self.http.as_ref()).await
     }
@@ -100,7 +115,7 @@ impl Inbound {
         let mesh = self.clients.agent.mesh();
         let accepted = if self.http.is_some() { mesh.accept_http(stream).await } else { mesh.accept(stream).await };
 
-        accepted.inspect_err(|_| self.clients.metrics.count(Direction::In, "", Outcome::Refused))
+        accepted.inspect_err(|error| self.clients.count_failed_handshake(error))
     }
 
     async fn check_health(&self) -> Result<(), Unavailable> {

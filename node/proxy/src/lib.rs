@@ -7,6 +7,7 @@
 //! for the proxy's leaf, the trust bundles and the revocations. `discovery` has the clients for the service catalog,
 //! and `registration` reports the health of the local program to it. On a port that is declared as HTTP, `http` replaces
 //! the inbound relay, and authorizes each request. `sidecar` takes the listeners from a registration instead of flags.
+//! `traffic` reports the counts and the proxy's state to the agent.
 //!
 //! In a Kubernetes pod, `transparent` adds the listeners to which [`redirect`] sends the application's own connections.
 //!
@@ -29,6 +30,7 @@ mod pending_hellos;
 mod registration;
 mod relay;
 mod sidecar;
+mod traffic;
 mod transparent;
 mod trust;
 mod upstream;
@@ -37,7 +39,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -64,6 +66,7 @@ use self::{
     metrics::ProxyMetrics,
     registration::{ApplicationCheck, PodHealth, RegisteredListener, SidecarRegistration},
     sidecar::SidecarListeners,
+    traffic::Reporter,
     transparent::{ClientReport, Interception, Probes},
     upstream::RouteBuilder,
 };
@@ -152,8 +155,7 @@ pub struct Proxy {
     connections: ConnectionTracker,
     /// It stays empty unless the proxy is transparent.
     mesh: Arc<MeshCache>,
-    /// `None` until the proxy has its identity.
-    listeners: Option<Arc<Listeners>>,
+    reporter: Arc<Reporter>,
     registrar: Option<Arc<Registrar>>,
     /// Stopping this task deregisters the proxy.
     registration_task: JoinSet<()>,
@@ -175,15 +177,24 @@ impl Proxy {
         let registrar = options.registration.is_some().then(|| Arc::new(Registrar::new(agent.socket().clone())));
         let health = Arc::new(Health::new(agent.clone(), options.inbound.is_some(), registrar.clone()));
 
+        let metrics = Arc::<ProxyMetrics>::default();
+        let reporter = Arc::new(Reporter {
+            agent: agent.clone(),
+            health: health.clone(),
+            metrics: metrics.clone(),
+            listeners: OnceLock::new(),
+            is_transparent: options.transparent.is_some(),
+        });
+
         Self {
             options,
             network,
             agent,
-            metrics: Arc::default(),
+            metrics,
             health,
             connections: ConnectionTracker::default(),
             mesh: Arc::default(),
-            listeners: None,
+            reporter,
             registrar,
             registration_task: JoinSet::new(),
             inbound_tasks: JoinSet::new(),
@@ -203,6 +214,8 @@ impl Proxy {
     /// Waits for the proxy's certificate, opens the listeners, and returns the service that the proxy represents.
     pub fn start(&mut self) -> BoxFuture<'_, Result<Name, ProxyError>> {
         Box::pin(async {
+            self.tasks.spawn(self.reporter.clone().run());
+
             // The listeners open last, so that clients never wait on a proxy that cannot serve them.
             let sidecar = self.wait_for_sidecar().await;
             let identity = self.wait_for_identity().await;
@@ -240,7 +253,7 @@ impl Proxy {
             self.connections.drain(timeout.saturating_sub(waited)).await;
             self.tasks.shutdown().await;
 
-            if let Some(listeners) = &self.listeners {
+            if let Some(listeners) = self.reporter.listeners.get() {
                 listeners.finish_reports().await;
             }
         })
@@ -306,8 +319,9 @@ impl Proxy {
             pod_addresses: self.options.pod_addresses.clone(),
             http_connection_age: self.options.http.connection_age,
             request_reports: Default::default(),
+            opened: Default::default(),
         });
-        self.listeners.insert(listeners).clone()
+        self.reporter.listeners.get_or_init(|| listeners).clone()
     }
 
     async fn start_interception(&mut self, identity: &ProxyIdentity, listeners: &Listeners) -> Result<(), ProxyError> {

@@ -1,12 +1,17 @@
 //! Opens the proxy's inbound and upstream listeners, whether flags or a registration define them.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use carrack_authority::catalog::InstanceFilter;
 use carrack_base::network::relay::RelayNetwork;
+use carrack_proto::traffic::{InboundPort, ProxyStatus};
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     ProxyError, Upstream, UpstreamTarget,
@@ -28,6 +33,16 @@ pub(crate) struct Listeners {
     pub(crate) pod_addresses: Vec<IpAddr>,
     pub(crate) http_connection_age: Duration,
     pub(crate) request_reports: Mutex<RequestReports>,
+    pub(crate) opened: Mutex<OpenedListeners>,
+}
+
+/// The listeners that the proxy reports to its agent.
+#[derive(Default)]
+pub(crate) struct OpenedListeners {
+    inbound: Weak<Inbound>,
+    upstreams: Vec<Weak<Outbound>>,
+    intercepted_http_ports: Vec<u16>,
+    changed_at: Option<Instant>,
 }
 
 /// One report for each HTTP port of each inbound listener, and the tasks that send them.
@@ -50,14 +65,39 @@ impl Listeners {
         let outbound = Outbound::new(self.clients.agent.clone(), upstream, routes, self.clients.metrics.clone());
 
         let listener = listen(&*self.network, upstream.listen).await?;
-        tasks.spawn(outbound.run(listener, self.connections.clone()));
+        tasks.spawn(outbound.clone().run(listener, self.connections.clone()));
+
+        let mut opened = self.opened.lock();
+        opened.upstreams.retain(|upstream| upstream.strong_count() > 0);
+        opened.upstreams.push(Arc::downgrade(&outbound));
+        opened.changed_at = Some(Instant::now());
         Ok(())
     }
 
     /// Returns the inbound side for the application at `to`.
     pub(crate) fn inbound(&self, to: String, http: Option<Arc<HttpPort>>) -> Arc<Inbound> {
         let application = Application::new(self.network.clone(), &to, &self.pod_addresses);
-        Inbound::new(self.clients.clone(), application, to, http)
+        let inbound = Inbound::new(self.clients.clone(), application, to, http);
+
+        let mut opened = self.opened.lock();
+        opened.inbound = Arc::downgrade(&inbound);
+        opened.changed_at = Some(Instant::now());
+        inbound
+    }
+
+    /// Adds the listeners to a status, and returns the time at which the last one was opened.
+    pub(crate) fn describe(&self, status: &mut ProxyStatus) -> Option<Instant> {
+        let opened = self.opened.lock();
+
+        let intercepted = opened.intercepted_http_ports.iter();
+        status.ports = intercepted.map(|port| InboundPort { number: (*port).into(), is_http: true }).collect();
+        if let Some(inbound) = opened.inbound.upgrade() {
+            inbound.describe(status);
+        }
+
+        status.upstreams =
+            opened.upstreams.iter().filter_map(Weak::upgrade).map(|upstream| upstream.status()).collect();
+        opened.changed_at
     }
 
     /// Starts to report the requests of a declared port.
@@ -68,6 +108,10 @@ impl Listeners {
         let mut request_reports = self.request_reports.lock();
         request_reports.tasks.spawn(report.clone().run());
         request_reports.reports.push(report.clone());
+
+        if intercepted.is_some() {
+            self.opened.lock().intercepted_http_ports.push(port);
+        }
 
         let connection_age = self.http_connection_age;
         Arc::new(HttpPort {

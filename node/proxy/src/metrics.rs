@@ -19,6 +19,7 @@ use prometheus_client::{
 };
 
 pub(crate) use self::requests::{RequestLabels, RequestMetrics, RequestOutcome};
+use crate::traffic::TrafficCounter;
 
 /// Maximum number of distinct peer labels. A service has fewer real clients, but any holder of a leaf in the trust
 /// domain can connect.
@@ -89,6 +90,8 @@ pub(super) struct ProxyMetrics {
     peers: LabelValues<PEERS_MAX>,
     datacenter_names: LabelValues<DATACENTER_LABELS_MAX>,
     pub(crate) requests: RequestMetrics,
+    /// The counts that go to the agent instead of `/metrics`.
+    pub(crate) traffic: TrafficCounter,
 }
 
 /// The first `MAX` distinct values of a label.

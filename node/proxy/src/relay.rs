@@ -46,6 +46,11 @@ impl<'a> Relay<'a> {
         self.client.has_sent_data.load(Relaxed)
     }
 
+    /// Returns whether the server's connection has failed before it delivered any data.
+    pub(super) fn has_server_failed_silently(&self) -> bool {
+        self.server.has_failed.load(Relaxed) && !self.server.has_sent_data.load(Relaxed)
+    }
+
     /// Relays until both directions have closed. After an error, or if this future is cancelled, dropping the connections
     /// resets them.
     pub(super) async fn run(&self) -> io::Result<()> {

@@ -6,15 +6,20 @@ mod query;
 mod repeat_limiter;
 mod route;
 
-use std::{io, sync::Arc};
+use std::{future::pending, io, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::SpiffeId;
 use carrack_base::{
+    live_traffic::{Cause, Failure, Peer, Role},
     log,
     network::relay::{BoxedRelayStream, RelayListener},
     tls::mesh::{ExpectedPeer, MeshPeer},
 };
-use tokio::sync::Semaphore;
+use carrack_proto::traffic;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
 
 pub(super) use self::{query::QueryRouter, route::RouteBuilder};
 use self::{
@@ -25,10 +30,14 @@ use crate::{
     CONNECTIONS_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget,
     accept::{ConnectionTracker, serve_connections},
     agent::{AgentClient, ProxyIdentity, SharedAgent},
+    endpoints::failure_cause,
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
     relay::Relay,
 };
+
+/// A connection that lasts this long counts as working. In TLS 1.3, a denial arrives only after the client's handshake.
+const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Supplies the route for each new connection to an upstream.
 pub(super) enum RouteSource {
@@ -38,12 +47,16 @@ pub(super) enum RouteSource {
 
 impl RouteSource {
     /// The connection does not hold its route, so it neither depends on a replaced route nor keeps its subscriptions.
-    async fn connect(&self) -> io::Result<UpstreamConnection> {
+    /// The peer is the one that the route prefers.
+    async fn connect(&self) -> (Peer, io::Result<UpstreamConnection>) {
         let route = match self {
             Self::Fixed(route) => route.clone(),
-            Self::Query(router) => router.route().await.map_err(io::Error::other)?,
+            Self::Query(router) => match router.route().await {
+                Ok(route) => route,
+                Err(reason) => return (Peer::Unidentified, Err(io::Error::other(reason))),
+            },
         };
-        route.connect().await
+        (route.preferred_peer.clone(), route.connect().await)
     }
 }
 
@@ -70,6 +83,17 @@ impl Outbound {
         Arc::new(Self { agent, name: upstream.target.to_string(), routes, metrics, repeat_limiter })
     }
 
+    pub(super) fn status(&self) -> traffic::Upstream {
+        let status = match &self.routes {
+            RouteSource::Fixed(route) => route.status(),
+            RouteSource::Query(router) => match router.current_route() {
+                Ok(route) => route.status(),
+                Err(reason) => traffic::Upstream { problem: reason.to_string(), ..traffic::Upstream::default() },
+            },
+        };
+        traffic::Upstream { name: self.name.clone(), ..status }
+    }
+
     /// Serves local programs until the future is dropped.
     pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>, tracker: ConnectionTracker) {
         let serve = |stream, _| {
@@ -83,9 +107,14 @@ impl Outbound {
         let name = self.name.as_str();
         let metrics = &self.metrics;
 
-        let UpstreamConnection { stream: service, peer, datacenter } = match self.routes.connect().await {
+        let started_at = Instant::now();
+        let (preferred_peer, connected) = self.routes.connect().await;
+        let preferred = || metrics.traffic.peer(Role::Source, preferred_peer.clone());
+
+        let UpstreamConnection { stream: service, peer, datacenter } = match connected {
             Ok(connected) => connected,
             Err(error) => {
+                preferred().refuse(failure_cause(&error), &error.to_string(), None);
                 metrics.count(Direction::Out, name, Outcome::Refused);
                 if self.repeat_limiter.as_ref().is_none_or(|limiter| limiter.admit(error.to_string())) {
                     log::warn!(service = name, %error, "cannot connect to an upstream service");
@@ -99,7 +128,11 @@ impl Outbound {
             metrics.count_datacenter(name, datacenter);
         }
 
-        relay_to_service(&self.agent, metrics, name, program, service, &peer).await;
+        // A failover also ends a failure, although another datacenter gets the connection.
+        if preferred_peer != Peer::from_id(peer.id.clone()) {
+            preferred().succeed();
+        }
+        relay_to_service(&self.agent, metrics, name, program, service, &peer, started_at.elapsed()).await;
     }
 }
 
@@ -111,7 +144,16 @@ pub(crate) async fn relay_to_service(
     program: BoxedRelayStream,
     mut service: BoxedRelayStream,
     peer: &MeshPeer,
+    latency: Duration,
 ) {
+    let traffic = metrics.traffic.verified_peer(Role::Source, peer);
+    let _counted = traffic.open(Some(latency));
+    let confirm = async {
+        sleep(REFUSAL_DELAY_MAX).await;
+        traffic.succeed();
+        pending().await
+    };
+
     let _open = metrics.track_open(Direction::Out, name);
     let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
     let relay = Relay::new(&mut program, &mut *service);
@@ -127,9 +169,20 @@ pub(crate) async fn relay_to_service(
         () = agent.sleep_until(peer.not_after) => {
             log::info!(service = name, "resetting a connection because the upstream's certificate has expired");
         }
-        relayed = relay.run() => if let Err(error) = relayed {
-            log::debug!(service = name, %error, "a connection to an upstream service failed");
+        relayed = relay.run() => {
+            if let Err(error) = &relayed {
+                log::debug!(service = name, %error, "a connection to an upstream service failed");
+            }
+
+            match relayed {
+                Err(error) if relay.has_server_failed_silently() => {
+                    let cause = if failure_cause(&error) == Cause::Handshake { Cause::Handshake } else { Cause::Reset };
+                    traffic.fail(Failure::new(cause, &error.to_string(), None));
+                }
+                _ => traffic.succeed(),
+            }
         }
+        () = confirm => {}
     }
 }
 

@@ -6,6 +6,7 @@
 
 pub mod acknowledge;
 pub mod connections;
+pub mod live_traffic;
 pub mod overdue_agents;
 pub mod party_reports;
 pub mod pod_quota;
@@ -21,8 +22,8 @@ use carrack_base::telemetry::traffic::Traffic;
 use tokio::sync::watch;
 
 use self::{
-    connections::ConnectedAgents, overdue_agents::OverdueAgents, party_reports::PartyReports,
-    port_traffic::PortTraffic, shared_messages::SharedMessages, topics::Topics,
+    connections::ConnectedAgents, live_traffic::LiveTrafficStore, overdue_agents::OverdueAgents,
+    party_reports::PartyReports, port_traffic::PortTraffic, shared_messages::SharedMessages, topics::Topics,
 };
 use crate::{catalog::InstanceReports, pod_watch::PodWatch};
 
@@ -42,6 +43,8 @@ pub struct AgentFeedContext {
     pub traffic: Traffic,
     /// The same for the ports of transparent pods.
     pub port_traffic: PortTraffic,
+    /// The counts that this server's agents have reported in the last 15 minutes.
+    pub live_traffic: LiveTrafficStore,
     /// The agents' changes to the service catalog that are waiting or were refused.
     pub instance_reports: InstanceReports,
     /// The state of the pod agents' pods in Kubernetes.

@@ -112,6 +112,7 @@ fn check_supported(command: &Command) -> Result<(), CliError> {
         | Command::Logout
         | Command::Intention(_)
         | Command::Edges(_)
+        | Command::Diagnose(_)
         | Command::Mtls(_)
         | Command::Audit(_)
         | Command::Issuance(_) => Ok(()),

@@ -196,6 +196,9 @@ pub enum CliError {
     /// `carrack status --quiet` found problems, and has already printed them.
     #[error("the datacenter has problems")]
     Problems,
+    /// `carrack diagnose` could not check a step, and has already printed why.
+    #[error("a step is unknown")]
+    Inconclusive,
     /// `carrack leaf get --renew` could not keep the certificate files up to date.
     #[error("{0}")]
     Renewal(String),

@@ -2,7 +2,9 @@
 //! decisions.
 
 pub(crate) mod config_entry;
-pub(crate) mod mtls;
+pub mod diagnose;
+mod live_traffic;
+pub mod mtls;
 pub(crate) mod traffic;
 
 use std::{collections::BTreeMap, path::PathBuf};

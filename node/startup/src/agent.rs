@@ -430,7 +430,8 @@ impl Agent {
     /// Starts a task that reports this host's service-to-service traffic to the servers.
     pub fn report_traffic(&self) {
         let api_state = self.api_state.clone();
-        let work = async move { report(&api_state.link, &api_state.traffic).await };
+        let work =
+            async move { report(&api_state.link, &api_state.traffic, api_state.state_cache.live_traffic()).await };
         self.tasks.lock().spawn(run_until_stopped(self.stop.subscribe(), work));
     }
 

@@ -489,6 +489,7 @@ impl ServerBuilder {
             agent_feed: AgentFeedContext {
                 traffic: Traffic::default(),
                 port_traffic: Default::default(),
+                live_traffic: Default::default(),
                 instance_reports: Default::default(),
                 pod_watch: Default::default(),
                 shared_messages,

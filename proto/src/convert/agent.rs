@@ -283,7 +283,7 @@ pub fn traffic_to_wire(observations: &[TrafficObservation]) -> agent::Traffic {
         is_allowed: observation.is_allowed,
         decider: observation.decider.clone(),
     });
-    agent::Traffic { seen: seen.collect(), ports: Default::default() }
+    agent::Traffic { seen: seen.collect(), ..Default::default() }
 }
 
 /// Decodes a traffic report received from an agent.

@@ -51,7 +51,7 @@ pub fn encode(message: &impl Message) -> Bytes {
 }
 
 pub fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, MalformedMessage> {
-    M::decode(bytes).map_err(|error| malformed_field("message of a transparent pod", error))
+    M::decode(bytes).map_err(|error| malformed_field("embedded message", error))
 }
 
 pub fn policy_to_wire(policy: &InboundPolicy, version: u64) -> mesh::Policy {

@@ -69,6 +69,23 @@ def wait_for_status(what, condition):
     return wait_for(what, is_met)
 
 
+def wait_for_diagnosis(pair, exit_code, phrase):
+    def is_met():
+        time.sleep(1)
+        result = cluster.run(f"carrack diagnose {pair}", check=False)
+        assert result.returncode == exit_code and phrase in result.stdout, result.stdout + result.stderr
+        print(result.stdout)
+        return True
+
+    wait_for(f"the diagnosis of {pair}", is_met)
+
+
+def live_edges():
+    time.sleep(1)
+    edges = json.loads(shell("carrack edges --live --format json"))["Edges"]
+    return {(edge["Source"]["Name"], edge["Destination"]["Name"]): edge for edge in edges}
+
+
 def last_seen(client):
     time.sleep(2)
     return [refused["LastSeen"] for refused in mtls_status()["Refused"] if refused["Client"] == client]
@@ -175,6 +192,7 @@ with no_failed_request():
     restart()
 check_etcd()
 assert "permissive mode" in shell("carrack intention explain load.shop cart.shop")
+wait_for_diagnosis("load.shop cart.shop", 0, "is in permissive mode")
 
 step("follow the advice of mtls status")
 with no_failed_request():
@@ -204,6 +222,11 @@ assert 'outcome="denied"' in metrics(pod("cart"))
 
 first_seen = wait_for("the denied client", lambda: last_seen("cart.shop"))
 wait_for("its next denial", lambda: request(pod("cart"), "write:db:5432") and last_seen("cart.shop") != first_seen)
+
+wait_for_diagnosis("cart.shop default.shop:5432", 3, "Authorization fails: the intention * => * denies")
+wait_for_diagnosis("load.shop cart.shop", 0, "has a valid certificate in the pod shop/cart-")
+wait_for("the denials", lambda: "denied" in live_edges()["cart.shop", "default.shop"]["Failures"])
+assert live_edges()["load.shop", "cart.shop"]["MTLS"] and not live_edges()["(plaintext)", "frontend.shop"]["MTLS"]
 
 shell("carrack intention create --allow cart.shop default.shop:3306")
 wait_for("the port", lambda: request(pod("cart"), "greeting:mysql:3306").startswith("ok"))
@@ -257,6 +280,7 @@ rules = json.dumps([{"Action": "allow", "HTTP": {"PathPrefix": "/public"}}])
 shell("carrack intention delete load.shop tenant.tenant; carrack intention create --permissions=- load.shop tenant.tenant", input=rules)
 curl = ["curl", "--silent", "--write-out", " %{http_code}", "--header", "x-forwarded-client-cert: forged"]
 wait_for("the rule", lambda: pod("load").execute(*curl, "tenant.tenant:7070/admin").stdout.endswith("403"))
+wait_for_diagnosis("load.shop tenant.tenant", 3, "denied a request: GET /admin")
 assert pod("load").execute(*curl, "tenant.tenant:7070/public").stdout.endswith("svc/load.shop 200")
 
 shell("kubectl label namespace tenant carrack.internal/mesh=permissive --overwrite")

@@ -25,6 +25,7 @@ use tonic::{Status, Streaming};
 use super::{
     super::{
         data_directory::ServerContacts,
+        live_traffic::ReportCursor,
         state_cache::{CatalogRevision, Topic, TopicRequest},
     },
     BUNDLE_SUBSCRIPTION, Connection, REVISION_REPORT_INTERVAL, STREAM_IDLE_TIMEOUT, Session, StreamEnd,
@@ -55,6 +56,7 @@ impl Session<'_> {
         let mut has_requested_crls = false;
         let mut has_requested_pod = false;
         let mut mesh_requests = RequestCursor::new(state_cache.own_pod().mesh().clone());
+        let mut proxy_reports = ReportCursor::new(state_cache.live_traffic().clone());
         let mut trust_reports = state_cache.trust_report().subscribe();
         trust_reports.mark_changed();
         let mut received_at = Instant::now();
@@ -111,6 +113,9 @@ impl Session<'_> {
                 }
                 request = mesh_requests.next(), if !has_outgoing => {
                     self.outgoing.push_back(follow_request::Payload::Mesh(mesh::encode(&request)));
+                }
+                report = proxy_reports.next(), if !has_outgoing => {
+                    self.outgoing.push_back(follow_request::Payload::Proxies(mesh::encode(&report)));
                 }
             }
         }

@@ -438,6 +438,7 @@ impl AgentsService {
         let agent = authenticate_agent(&request, &self.context)?;
         let traffic = request.into_inner();
         let ports = traffic.ports.clone();
+        let samples = mesh::decode(&traffic.samples).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut flows = traffic_from_wire(traffic).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if flows.len() > FLOWS_PER_REPORT_MAX || flows.iter().any(|flow| flow.decider.len() > DECIDER_BYTES_MAX) {
             return Err(Status::invalid_argument(format!(
@@ -454,6 +455,8 @@ impl AgentsService {
                 self.context.agent_feed.port_traffic.add_report(&self.context, &agent.node, &pod, report);
             }
         }
+
+        self.context.agent_feed.live_traffic.add_report(&self.context, &agent.node, &samples);
 
         log::debug!(agent = %agent.node, pairs = flows.len(), "received a traffic report from an agent");
         let denied = flows.iter().map(|flow| flow.denied).fold(0, u64::saturating_add);

@@ -2,6 +2,7 @@
 
 pub(crate) mod authorize;
 pub(crate) mod config_entries;
+pub(crate) mod diagnosis;
 pub(crate) mod mtls;
 pub(crate) mod parties;
 pub(crate) mod reads;

@@ -227,6 +227,7 @@ impl Authorization {
         let decision = api_state.decide(&query, &data, l7_request.as_ref()).ok_or_else(missing_roots)?;
         if !attributes.context_extensions.contains_key(RECHECK_EXTENSION) {
             api_state.record_traffic(&query, &decision);
+            api_state.record_live_decision(&query, &decision, l7_request.is_some());
         }
 
         Ok(Response::new(check_response(decision, ok_response)))

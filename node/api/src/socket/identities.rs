@@ -158,29 +158,47 @@ impl Identities {
     }
 
     /// Returns a program's current identity.
-    pub(super) async fn resolve(&self, caller: &Caller) -> Result<Identity, IdentityError> {
-        self.resolve_with(self.roots().await?, caller).await
+    ///
+    /// If the program has the identity `only`, it gets no other. A host would otherwise hold the certificates of
+    /// services that it does not run.
+    pub(super) async fn resolve(&self, caller: &Caller, only: Option<&Name>) -> Result<Identity, IdentityError> {
+        self.resolve_with(self.roots().await?, caller, only).await
     }
 
     /// Like [`Self::resolve`], but a failure to obtain the certificates only sets the identity's `error`.
-    pub(super) async fn resolve_or_roots(&self, caller: &Caller) -> Result<Identity, IdentityError> {
-        match self.resolve_with(self.roots().await?, caller).await {
+    pub(super) async fn resolve_or_roots(
+        &self,
+        caller: &Caller,
+        only: Option<&Name>,
+    ) -> Result<Identity, IdentityError> {
+        match self.resolve_with(self.roots().await?, caller, only).await {
             Ok(identity) => Ok(identity),
             Err(error) => Ok(Identity::from_error(error, self.roots().await?)),
         }
     }
 
-    async fn resolve_with(&self, roots: Roots, caller: &Caller) -> Result<Identity, IdentityError> {
+    async fn resolve_with(
+        &self,
+        roots: Roots,
+        caller: &Caller,
+        only: Option<&Name>,
+    ) -> Result<Identity, IdentityError> {
         let (secret, permissions) = self.callers.permissions(caller).await?;
 
+        let mut services = authorized_services(&permissions);
+        if let Some(only) = only.filter(|only| services.contains(only)) {
+            services = vec![only.clone()];
+        }
+
         let mut leaves = Vec::new();
-        for service in authorized_services(&permissions) {
+        for service in services {
             let served =
                 self.api_state.leaves.leaf(permissions.accessor, &service).await.map_err(|error| match error {
                     IssueError::PermissionDenied { text, .. } => IdentityError::Denied(text),
                     error => IdentityError::Unavailable(error.to_string()),
                 })?;
             leaves.push(served.leaf);
+            self.api_state.state_cache.live_traffic().forget_exited_proxy(&service);
         }
 
         if leaves.is_empty() {
@@ -194,14 +212,19 @@ impl Identities {
 
     /// Waits until the program's identity differs from `identity`, and updates `identity`. If only the roots are
     /// available, the identity keeps its certificates and gets an `error`. This method is cancel safe.
-    pub(super) async fn renew(&self, caller: &Caller, identity: &mut Identity) -> Result<(), IdentityError> {
+    pub(super) async fn renew(
+        &self,
+        caller: &Caller,
+        only: Option<&Name>,
+        identity: &mut Identity,
+    ) -> Result<(), IdentityError> {
         loop {
             if !identity.needs_reload {
                 self.wait_for_change(identity).await;
                 identity.needs_reload = true;
             }
 
-            let mut renewed = self.resolve_or_roots(caller).await?;
+            let mut renewed = self.resolve_or_roots(caller, only).await?;
             if renewed.error.is_some() {
                 renewed.leaves.clone_from(&identity.leaves);
             }

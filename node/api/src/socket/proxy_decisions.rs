@@ -73,7 +73,13 @@ pub(super) async fn authorize(
     if !request.is_recheck {
         api_state.record_traffic(&query, &result);
     }
-    Ok(connection_decision(result, http_port.is_some()))
+
+    // The proxy reports the outcome of an allowed connection, but only the agent knows the kind of a denial.
+    let result = with_advice(result, http_port.is_some());
+    if !request.is_recheck && !result.is_allowed {
+        api_state.record_live_decision(&query, &result, false);
+    }
+    Ok(if result.is_allowed { Decision::Allowed(Allowed {}) } else { Decision::Denial(result.reason) })
 }
 
 /// Lifts a denial by the intentions, but never one that concerns the client's certificate.
@@ -88,12 +94,10 @@ fn without_enforcement(result: AuthorizationResult) -> AuthorizationResult {
     AuthorizationResult { is_allowed: true, reason, ..result }
 }
 
-fn connection_decision(result: AuthorizationResult, enforces_http_rules: bool) -> Decision {
-    if result.is_allowed {
-        return Decision::Allowed(Allowed {});
-    }
-    if result.basis != DecisionBasis::L7Intention {
-        return Decision::Denial(result.reason);
+/// Explains why HTTP rules deny a whole connection.
+fn with_advice(result: AuthorizationResult, enforces_http_rules: bool) -> AuthorizationResult {
+    if result.is_allowed || result.basis != DecisionBasis::L7Intention {
+        return result;
     }
 
     let advice = if enforces_http_rules {
@@ -101,7 +105,8 @@ fn connection_decision(result: AuthorizationResult, enforces_http_rules: bool) -
     } else {
         "the proxy enforces them only on a port that --http-port or the annotation carrack.internal/http-ports declares"
     };
-    Decision::Denial(format!("{}; the intention has HTTP rules or a JWT requirement, and {advice}", result.reason))
+    let reason = format!("{}; the intention has HTTP rules or a JWT requirement, and {advice}", result.reason);
+    AuthorizationResult { reason, ..result }
 }
 
 pub(super) async fn record_requests(

@@ -280,7 +280,7 @@ impl Secrets {
         let identities = self.0.clone();
         let caller = peer_caller(&request)?;
         let mut requests = request.into_inner();
-        let mut identity = identities.resolve_or_roots(&caller).await?;
+        let mut identity = identities.resolve_or_roots(&caller, None).await?;
 
         let mut first = None;
         if let Some(error) = &identity.error {
@@ -295,7 +295,7 @@ impl Secrets {
             loop {
                 let (request, renewed) = tokio::select! {
                     request = requests.next() => (Some(request.transpose()), Ok(())),
-                    renewed = identities.renew(&caller, &mut identity) => (None, renewed),
+                    renewed = identities.renew(&caller, None, &mut identity) => (None, renewed),
                     () = crls_changed(subscription.as_ref()) => (None, Ok(())),
                 };
                 renewed?;
@@ -338,7 +338,7 @@ impl Secrets {
             return Err(Status::invalid_argument("CRLs must be acknowledged, so request them with StreamSecrets"));
         }
 
-        let identity = self.0.resolve(&caller).await?;
+        let identity = self.0.resolve(&caller, None).await?;
         let resources = Resources::new(&identity, request.node.as_ref().and_then(wants_spiffe_validator), &[]);
         let names = if request.resource_names.is_empty() { resources.all_names() } else { request.resource_names };
         let secrets = names.iter().map(|name| resources.get(name).ok_or_else(|| resources.unknown(name)));

@@ -10,16 +10,20 @@ use carrack_authority::{
     x509::{CertificateFacts, is_well_formed_name},
 };
 use carrack_base::{log, log_limiter::LogLimiter};
-use carrack_proto::workload::{
-    JwtBundlesRequest, JwtBundlesResponse, JwtsvidRequest, JwtsvidResponse, ValidateJwtsvidRequest,
-    ValidateJwtsvidResponse, X509BundlesRequest, X509BundlesResponse, X509svid, X509svidRequest, X509svidResponse,
-    spiffe_workload_api_server,
+use carrack_proto::{
+    socket::ONLY_SERVICE_KEY,
+    workload::{
+        JwtBundlesRequest, JwtBundlesResponse, JwtsvidRequest, JwtsvidResponse, ValidateJwtsvidRequest,
+        ValidateJwtsvidResponse, X509BundlesRequest, X509BundlesResponse, X509svid, X509svidRequest, X509svidResponse,
+        spiffe_workload_api_server,
+    },
 };
 use tonic::{Request, Response, Status};
 
 use super::{
     identities::{Identities, Identity, Roots},
     jwt_svids, peer_caller,
+    proxy_decisions::parse_service,
 };
 use crate::rpcs::{RpcStream, rpcs};
 
@@ -146,13 +150,16 @@ impl WorkloadApi {
         let identities = self.identities.clone();
         let filter = self.root_filter(&request);
         let caller = peer_caller(&request)?;
-        let mut identity = identities.resolve(&caller).await?;
+
+        let only = request.metadata().get(ONLY_SERVICE_KEY).and_then(|value| value.to_str().ok());
+        let only = only.map(parse_service).transpose()?;
+        let mut identity = identities.resolve(&caller, only.as_ref()).await?;
 
         Ok(Response::new(Box::pin(try_stream! {
             loop {
                 let sent = bundles(&identity.roots, &filter);
                 yield svids(&identity, &filter);
-                identities.renew(&caller, &mut identity).await?;
+                identities.renew(&caller, only.as_ref(), &mut identity).await?;
 
                 if let Some(error) = identity.error.take() {
                     // Clients keep their last response after an error, so it must not contain a revoked root.

@@ -88,6 +88,11 @@ impl Traffic {
         due.iter().filter_map(|pair| flows.remove(pair)).collect()
     }
 
+    /// Returns a copy of the entries that have not been taken yet.
+    pub fn pending(&self) -> Vec<TrafficObservation> {
+        self.flows.lock().values().cloned().collect()
+    }
+
     pub fn add_ports(&self, report: PortReport) {
         let mut ports = self.ports.lock();
         let mut uses = ports.take().map(|(.., uses)| uses).unwrap_or_default();

@@ -115,6 +115,11 @@ fn chain(presented: &[CertificateDer<'_>]) -> Vec<Der> {
 #[error("{0}")]
 pub struct CertificateRejected(pub String);
 
+/// The cause of a handshake error, if a gateway has no route for the connection.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NoGatewayRoute(String);
+
 /// Replaces a handshake error with the verifier's reason, if the verifier caused it.
 fn extract_verifier_reason(error: io::Error) -> io::Error {
     match PeerRefusal::find_in(&error) {
@@ -300,11 +305,13 @@ impl MeshDialer {
     fn explain_missing_route(&self, error: io::Error) -> io::Error {
         let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
         if !matches!(cause, Some(rustls::Error::AlertReceived(AlertDescription::UnrecognisedName))) {
-            error
-        } else if self.config.enable_sni {
-            io::Error::other(format!("the gateway has no route for {} (unrecognized_name)", self.server_name.to_str()))
-        } else {
-            io::Error::other("the gateway needs an SNI (unrecognized_name); write DATACENTER/ before its address")
+            return error;
         }
+
+        io::Error::other(NoGatewayRoute(if self.config.enable_sni {
+            format!("the gateway has no route for {} (unrecognized_name)", self.server_name.to_str())
+        } else {
+            "the gateway needs an SNI (unrecognized_name); write DATACENTER/ before its address".into()
+        }))
     }
 }

@@ -3,11 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::{AS_ADMINISTRATOR, BLOCKING, INDEX, WAIT, flag, number, text};
-use crate::{Parameter, endpoint::endpoints, intention::*, mtls::MtlsStatus};
+use crate::{
+    Parameter, diagnosis::Diagnosis, endpoint::endpoints, intention::*, live_traffic::LiveTraffic, mtls::MtlsStatus,
+};
 
 const SOURCE: Parameter = text("source", "Required. The client's service name or SPIFFE ID.");
 const DESTINATION: Parameter =
     text("destination", "Required. The service that is called, or one of its ports as `SERVICE:PORT`.");
+const PATH: Parameter = text("path", "The path of an HTTP request.");
+const METHOD: Parameter = text("method", "The method of that request. The default is `GET`.");
+const HEADER: Parameter =
+    text("header", "A header of that request, as `Name: value`. It can be repeated up to 32 times.");
 const FORCE: Parameter = flag("force", "Restricts a port although an older agent then denies its whole service.");
 const CAS: Parameter =
     number("cas", "The result is `false` unless the entry has this `ModifyIndex`, or 0 if it is new.");
@@ -34,9 +40,9 @@ endpoints! {
     EXPLAIN_INTENTION: GET "/v1/carrack/intention/explain" () -> ExplainResponse, [
         SOURCE,
         DESTINATION,
-        text("path", "The path of an HTTP request."),
-        text("method", "The method of that request. The default is `GET`."),
-        text("header", "A header of that request, as `Name: value`. It can be repeated up to 32 times."),
+        PATH,
+        METHOD,
+        HEADER,
         INDEX,
         WAIT,
     ];
@@ -72,6 +78,23 @@ endpoints! {
     /// Lists the observed traffic, and how the current intentions would decide it. carrack keeps at most 10,000 pairs
     /// of services, and drops a pair after 40 days without traffic.
     LIST_EDGES: GET "/v1/carrack/edges" () -> Vec<TrafficEdge>, [AS_ADMINISTRATOR, INDEX, WAIT];
+    /// Returns the rates, success rates, latencies and failures of each pair. It needs `operator:read`. With `acl:write`
+    /// in a namespace instead, it has only what that namespace's own proxies have reported.
+    READ_LIVE_TRAFFIC: GET "/v1/carrack/edges/live" () -> LiveTraffic,
+        [text("service", "Returns only the pairs of this service.")];
+    /// Checks each step of a connection. A step that the token may not read is unknown.
+    DIAGNOSE_CONNECTION: GET "/v1/carrack/diagnose" () -> Diagnosis, [
+        text("source", "Required. The calling service."),
+        DESTINATION,
+        PATH,
+        METHOD,
+        HEADER,
+        text("destination-dc", "The destination's datacenter. The default is the one in the source's upstream."),
+        text("source-dc", "Checks only the destination, for a source in this other datacenter. Servers send it."),
+        text("source-root", "With `source-dc`, the ID of a root of the source's certificates. It can be repeated."),
+        text("source-issuer", "With `source-dc`, the ID of an issuer of those certificates. It can be repeated."),
+        number("source-change-age", "With `source-dc`, the source's `ChangeAgeMs`."),
+    ];
     /// Lists the traffic that strict mode would refuse in each Kubernetes namespace with transparent pods, and the
     /// commands that allow it.
     LIST_MTLS_STATUSES: GET "/v1/carrack/mtls" () -> Vec<MtlsStatus>, [

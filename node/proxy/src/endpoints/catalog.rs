@@ -39,6 +39,12 @@ pub(super) enum NoAddress<'a> {
     OutsideNetworks(&'a Name),
 }
 
+impl NoAddress<'_> {
+    pub(super) fn is_refusal(&self) -> bool {
+        matches!(self, Self::Subscription(_, DiscoveryError::Refused(_)))
+    }
+}
+
 #[derive(Clone, Copy)]
 struct UsableInstance {
     health: Health,

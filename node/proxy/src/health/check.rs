@@ -87,6 +87,10 @@ impl HealthCheck {
         self.state().is_down
     }
 
+    pub(super) fn changed_at(&self) -> Option<Instant> {
+        self.state().changed_at
+    }
+
     /// Returns whether every probe has failed for at least `duration`.
     pub(crate) fn has_been_down_for(&self, duration: Duration) -> bool {
         let state = self.state();

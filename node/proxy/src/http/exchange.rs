@@ -2,6 +2,8 @@
 
 use std::{error::Error, future::poll_fn, sync::Arc, time::Duration};
 
+use carrack_authority::text::redacted::Redacted;
+use carrack_base::live_traffic::{self, Cause};
 use carrack_ports::error_chain::format_chain;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
@@ -30,6 +32,9 @@ const DISCARD_BYTES_MAX: usize = 4 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request with `Expect: 100-continue` waits for an application that ignores the header. curl waits as long.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The gRPC codes that count as a failure of the server, as in OpenTelemetry's semantic conventions.
+const GRPC_SERVER_ERRORS: [Code; 6] =
+    [Code::Unknown, Code::DeadlineExceeded, Code::Unimplemented, Code::Internal, Code::Unavailable, Code::DataLoss];
 
 /// The reason why an exchange ends without a complete response. In HTTP/2, hyper resets the stream with the code of the
 /// first `h2::Error` among the sources.
@@ -76,6 +81,10 @@ pub(super) struct RequestRecord {
     labels: RequestLabels,
     /// Whether the request is a gRPC call whose response has started.
     needs_grpc_status: bool,
+    /// The time until the application's response headers.
+    latency: Option<Duration>,
+    /// The request and the reason, if the proxy has rejected it.
+    rejection: Option<String>,
 }
 
 impl RequestRecord {
@@ -84,7 +93,7 @@ impl RequestRecord {
         let status = status.map(|status| status.as_u16());
 
         let labels = RequestLabels { peer, port: session.port.port, outcome, status, grpc_status: None };
-        Self { session: session.clone(), labels, needs_grpc_status: false }
+        Self { session: session.clone(), labels, needs_grpc_status: false, latency: None, rejection: None }
     }
 
     /// An application might echo a client's value, so only gRPC's own codes become labels.
@@ -96,6 +105,26 @@ impl RequestRecord {
     pub(super) fn end_call(&mut self, code: Code) {
         self.labels.grpc_status.get_or_insert(code as u8);
     }
+
+    /// Returns `None` if the request has succeeded. A client's mistake, such as status 404, counts as a success.
+    fn failure(&self) -> Option<live_traffic::Failure> {
+        let RequestLabels { outcome, status, grpc_status, port, .. } = self.labels;
+        let grpc_code = grpc_status.map(|code| Code::from_i32(code.into()));
+        let rejection = || self.rejection.clone().unwrap_or_default();
+
+        let (cause, detail) = match (outcome, status, grpc_code) {
+            (RequestOutcome::Denied, ..) => (Cause::DeniedRequest, rejection()),
+            (RequestOutcome::Invalid, ..) => (Cause::InvalidRequest, rejection()),
+            (RequestOutcome::Undecided, ..) => (Cause::Undecided, rejection()),
+            (_, None, _) => (Cause::ServerError, "the request ended without a response".into()),
+            (_, Some(status @ 500..), _) => (Cause::ServerError, format!("status {status}")),
+            (_, _, Some(code)) if GRPC_SERVER_ERRORS.contains(&code) => {
+                (Cause::ServerError, format!("gRPC status {}", code as u8))
+            }
+            _ => return None,
+        };
+        Some(live_traffic::Failure::new(cause, &detail, Some(port)))
+    }
 }
 
 impl Drop for RequestRecord {
@@ -105,6 +134,13 @@ impl Drop for RequestRecord {
             self.end_call(if self.session.has_application_failed() { Code::Unavailable } else { Code::Cancelled });
         }
         self.session.port.metrics.requests.count(&self.labels);
+
+        let traffic = &self.session.traffic;
+        traffic.count_request(self.latency);
+        match self.failure() {
+            Some(failure) => traffic.fail(failure),
+            None => traffic.succeed(),
+        }
     }
 }
 
@@ -180,6 +216,10 @@ impl Exchange {
         let (method, uri) = &self.line;
         self.request.session.log_rejection(kind, method, uri, rejection);
 
+        // The query may contain secrets.
+        let (method, path) = (Redacted::new(method.as_str()), Redacted::new(uri.path()));
+        self.record.rejection = Some(format!("{method} {path}: {rejection}"));
+
         let labels = &mut self.record.labels;
         labels.outcome = rejection.outcome();
         labels.status = Some(rejection.status().as_u16());
@@ -192,8 +232,10 @@ impl Exchange {
     fn forward(self, response: Response<Incoming>, started_at: Instant) -> Response<ResponseBody> {
         let Self { request, mut record, is_grpc, .. } = self;
         let Session { port, peer, .. } = &*request.session;
-        port.metrics.requests.observe_response(peer, port.port, started_at.elapsed());
+        let latency = started_at.elapsed();
+        port.metrics.requests.observe_response(peer, port.port, latency);
 
+        record.latency = Some(latency);
         record.labels.status = Some(response.status().as_u16());
         if is_grpc {
             record.read_grpc_status(response.headers());

@@ -13,6 +13,7 @@ use std::{
 
 use carrack_authority::{access::intention::RequestRules, text::redacted::Redacted};
 use carrack_base::{
+    live_traffic::{Peer, Role},
     log,
     log_limiter::LogLimiter,
     network::relay::{BoxedRelayStream, RelayStream, TransportState},
@@ -29,6 +30,7 @@ use super::{Failure, HttpPort, head::Head, rejection::Rejection, transport::Tran
 use crate::{
     inbound::{Ending, Grant, OpenConnection},
     relay::CHECK_INTERVAL,
+    traffic::PeerTraffic,
     transparent::PLAINTEXT_PEER,
 };
 
@@ -45,6 +47,7 @@ pub(super) struct Session {
     pub(super) port: Arc<HttpPort>,
     /// The client's verified SPIFFE ID, or [`PLAINTEXT_PEER`].
     pub(super) peer: Arc<String>,
+    pub(super) traffic: PeerTraffic,
     pub(super) client: Transport,
     pub(super) application: Transport,
     log_limiter: LogLimiter,
@@ -157,6 +160,11 @@ impl Session {
             None => (PLAINTEXT_PEER.into(), None, watch::Sender::default().subscribe()),
         };
 
+        let traffic = match &connection {
+            Some(connection) => port.metrics.traffic.verified_peer(Role::Destination, &connection.peer),
+            None => port.metrics.traffic.peer(Role::Destination, Peer::Plaintext),
+        };
+
         let now = Instant::now();
         let state = State {
             requests: BTreeMap::new(),
@@ -169,6 +177,7 @@ impl Session {
         Ok(Self {
             port,
             peer: Arc::new(peer),
+            traffic,
             client: Transport::for_client(client),
             application: Transport::for_application(application),
             log_limiter: LogLimiter::default(),

@@ -3,11 +3,18 @@
 use std::{io, sync::Arc};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::{log, network::relay::BoxedRelayStream, transparent::MeshCache};
+use carrack_base::{
+    live_traffic::{Cause, Peer, Role},
+    log,
+    network::relay::BoxedRelayStream,
+    tls::mesh::CertificateRejected,
+    transparent::MeshCache,
+};
 
 use super::open_connections::{OpenConnection, OpenConnections};
 use crate::{
     agent::SharedAgent,
+    endpoints::is_caused_by,
     health::Health,
     http::HttpPort,
     metered::Metered,
@@ -50,6 +57,16 @@ impl InboundClients {
         );
     }
 
+    pub(crate) fn count_failed_handshake(&self, error: &io::Error) {
+        self.metrics.count(Direction::In, "", Outcome::Refused);
+
+        // Any other error can come from a TCP health check, which is not traffic.
+        if is_caused_by::<CertificateRejected>(error) {
+            let traffic = self.metrics.traffic.peer(Role::Destination, Peer::Unidentified);
+            traffic.refuse(Cause::CertificateRejected, &error.to_string(), None);
+        }
+    }
+
     /// Requests and counts the first decision for a connection. `name` is the client's SPIFFE ID.
     pub(crate) async fn authorize(&self, open: &OpenConnection, name: &str) -> Outcome {
         let outcome = match self.connections.authorize(open).await {
@@ -67,6 +84,9 @@ impl InboundClients {
 
                 // This client's certificate may have caused the error, so only a probe can mark the agent as down.
                 self.health.authorization.request_probe();
+
+                let traffic = self.metrics.traffic.verified_peer(Role::Destination, &open.peer);
+                traffic.refuse(Cause::Undecided, status.message(), None);
                 Outcome::Undecided
             }
         };
@@ -86,6 +106,13 @@ impl InboundClients {
     ) -> io::Result<()> {
         let program = Metered::new(program, self.metrics.bytes(Direction::In, name));
         let _open = self.metrics.track_open(Direction::In, name);
+
+        // On an HTTP port, only a request shows that the pair works.
+        let traffic = self.metrics.traffic.verified_peer(Role::Destination, &open.peer);
+        let _counted = traffic.open(None);
+        if http.is_none() {
+            traffic.succeed();
+        }
 
         let mut denial = open.denial.subscribe();
         let ending = tokio::select! {

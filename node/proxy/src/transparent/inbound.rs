@@ -13,6 +13,7 @@ use std::{
 
 use carrack_authority::transparent::SIDECAR_PORTS;
 use carrack_base::{
+    live_traffic::{Cause, Peer, Role},
     log,
     log_limiter::LogLimiter,
     network::relay::{BoxedRelayStream, RelayListener},
@@ -168,7 +169,7 @@ impl InterceptedInbound {
 
         let handshake = Box::pin(clients.agent.mesh().accept_transparent(Box::new(client))).await;
         let (mut client, peer) = handshake.inspect_err(|error| {
-            clients.metrics.count(Direction::In, "", Outcome::Refused);
+            clients.count_failed_handshake(error);
             if let Some(suppressed) = self.log_limiter.admit("handshake") {
                 log::info!(%source, port, %error, suppressed, "the mTLS handshake with a client failed");
             }
@@ -209,13 +210,20 @@ impl InterceptedInbound {
         destination: SocketAddr,
     ) -> Result<BoxedRelayStream, Admission> {
         let clients = &self.interception.clients;
+        let traffic = clients.metrics.traffic.verified_peer(Role::Destination, &open.peer);
+        let port = Some(destination.port());
+
         if !clients.health.authorization.is_up().await {
+            traffic.refuse(Cause::Undecided, "the pod's agent does not respond", port);
             clients.metrics.count(Direction::In, name, Outcome::Undecided);
             return Err(Admission::Unavailable);
         }
 
         match clients.authorize(open, name).await {
-            Outcome::Allowed => self.reuse_or_connect(opened, destination).await.map_err(|_| Admission::Unavailable),
+            Outcome::Allowed => self.reuse_or_connect(opened, destination).await.map_err(|error| {
+                traffic.refuse(Cause::ApplicationDown, &error.to_string(), port);
+                Admission::Unavailable
+            }),
             Outcome::Denied => Err(Admission::Denied),
             _ => Err(Admission::Unavailable),
         }
@@ -229,6 +237,7 @@ impl InterceptedInbound {
 
         // A load balancer's TCP check sends nothing, and succeeds in either mode.
         let is_check = opening == Some(Opening::Empty);
+        let traffic = clients.metrics.traffic.peer(Role::Destination, Peer::Plaintext);
         let mut policies = mesh.policies();
         if !self.allows_plaintext(port) {
             if is_check {
@@ -237,10 +246,15 @@ impl InterceptedInbound {
 
             report.add(port, http.is_some(), PortClient::NewPlaintext(source));
             self.record_denial(source, port, Outcome::Denied);
+            traffic.refuse(Cause::Denied, &format!("{source} used plaintext, and the namespace is strict"), Some(port));
             return Ok(());
         }
 
-        let program = Box::pin(self.reuse_or_connect(application, destination)).await?;
+        let program = Box::pin(self.reuse_or_connect(application, destination)).await.inspect_err(|error| {
+            if !is_check {
+                traffic.refuse(Cause::ApplicationDown, &error.to_string(), Some(port));
+            }
+        })?;
         let program = Metered::new(program, clients.metrics.bytes(Direction::In, PLAINTEXT_PEER));
         let _open = clients.metrics.track_open(Direction::In, PLAINTEXT_PEER);
 
@@ -254,6 +268,9 @@ impl InterceptedInbound {
             if is_late_proxy || is_check {
                 return pending().await;
             }
+
+            let _counted = traffic.open(None);
+            traffic.succeed();
 
             clients.metrics.count(Direction::In, PLAINTEXT_PEER, Outcome::Allowed);
             report.add(port, http.is_some(), PortClient::NewPlaintext(source));

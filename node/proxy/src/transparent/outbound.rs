@@ -9,6 +9,7 @@ use carrack_authority::{
     transparent::{RULE_TEST_PORT, policy::MeshMode},
 };
 use carrack_base::{
+    live_traffic::{Cause, Peer, Role},
     log,
     log_limiter::LogLimiter,
     network::relay::{BoxedRelayStream, RelayListener},
@@ -28,6 +29,7 @@ use super::{
 };
 use crate::{
     accept::{ConnectionTracker, serve_connections},
+    endpoints::failure_cause,
     gateway::CONNECTIONS_MAX,
     metered::Metered,
     metrics::{Direction, Outcome},
@@ -103,21 +105,64 @@ impl InterceptedOutbound {
         }
 
         // The boxed step is large, and would otherwise occupy memory for as long as the connection is open.
+        let started_at = Instant::now();
         match Box::pin(self.connect(destination)).await {
             Ok(Connection::Mtls(server, service, peer)) => {
                 metrics.count(Direction::Out, service.as_str(), Outcome::Allowed);
-                relay_to_service(&clients.agent, metrics, service.as_str(), program, server, &peer).await;
+                relay_to_service(
+                    &clients.agent,
+                    metrics,
+                    service.as_str(),
+                    program,
+                    server,
+                    &peer,
+                    started_at.elapsed(),
+                )
+                .await;
             }
             Ok(Connection::Plaintext(mut server)) => {
                 metrics.count(Direction::Out, PLAINTEXT_PEER, Outcome::Allowed);
                 let _open = metrics.track_open(Direction::Out, PLAINTEXT_PEER);
 
+                let traffic = metrics.traffic.peer(Role::Source, Peer::Plaintext);
+                let _counted = traffic.open(Some(started_at.elapsed()));
+                traffic.succeed();
+
                 let mut program = Metered::new(program, metrics.bytes(Direction::Out, PLAINTEXT_PEER));
                 Relay::new(&mut program, &mut *server).run().await?;
             }
-            Err(error) => self.record_failure(destination, &error),
+            Err(error) => {
+                self.record_failure(destination, &error);
+                self.count_live_failure(destination, &error).await;
+            }
         }
         Ok(())
+    }
+
+    async fn count_live_failure(&self, destination: SocketAddr, error: &ConnectError) {
+        let (cause, service) = match error {
+            ConnectError::Unresolved => (Cause::NoInstance, None),
+            ConnectError::Unreachable(_) => (Cause::Unreachable, None),
+            ConnectError::Handshake(error) => (failure_cause(error), None),
+            ConnectError::Denied(service) => (Cause::Denied, Some(service.clone())),
+            ConnectError::Unavailable(service) => (Cause::ApplicationDown, Some(service.clone())),
+        };
+
+        let clients = &self.interception.clients;
+        let own = clients.agent.identity().await;
+        let to_peer =
+            |service| Peer::from(&SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service));
+
+        // Without a handshake, only an address with a single identity names the peer.
+        let peer = match (service, self.routes.current(destination)) {
+            (Some(service), _) => to_peer(service),
+            (None, Some(Route::Plaintext)) => Peer::Plaintext,
+            (None, Some(Route::Mtls(services))) if services.len() == 1 => {
+                services.first().cloned().map_or(Peer::Unidentified, to_peer)
+            }
+            (None, _) => Peer::Unidentified,
+        };
+        clients.metrics.traffic.peer(Role::Source, peer).refuse(cause, &format!("{destination}: {error}"), None);
     }
 
     fn record_failure(&self, destination: SocketAddr, error: &ConnectError) {

@@ -33,6 +33,10 @@ impl QueryRouter {
 
         // After a timeout, the current value contains the reason.
         let _ = timeout(FIRST_DEFINITION_TIMEOUT, settled).await;
+        self.current_route()
+    }
+
+    pub(super) fn current_route(&self) -> Result<Arc<Route>, NoQuery> {
         self.current.borrow().clone()
     }
 

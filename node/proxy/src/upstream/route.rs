@@ -5,21 +5,23 @@ use std::{io, sync::Arc};
 
 use carrack_authority::{
     catalog::{EndpointSelector, InstanceFilter},
-    spiffe::Name,
+    spiffe::{Name, SpiffeId},
 };
 use carrack_base::{
+    live_traffic::Peer,
     network::relay::{BoxedRelayStream, RelayNetwork},
     tls::{
         mesh::{MeshDialer, MeshPeer},
         server_name::SniName,
     },
 };
+use carrack_proto::traffic;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
 use super::expected_peer;
 use crate::{
-    RemoteGroup, SniRequired, Upstream,
+    RemoteGroup, Remotes, SniRequired, Upstream, UpstreamTarget,
     agent::{ProxyIdentity, SharedAgent},
     discovery::Subscriptions,
     endpoints::{Endpoints, Selection},
@@ -36,11 +38,20 @@ pub(crate) struct Route {
     /// The dialer and the datacenter of each group of addresses.
     dialers: Arc<[(MeshDialer, Option<Name>)]>,
     pub(super) endpoints: Arc<Endpoints>,
+    /// The identity of the first group, under which a connection is counted if it reaches none.
+    pub(super) preferred_peer: Peer,
+    /// The parts of the status that never change.
+    description: traffic::Upstream,
     /// Dropping these tasks releases the route's subscriptions.
     _catalog_updates: JoinSet<()>,
 }
 
 impl Route {
+    pub(super) fn status(&self) -> traffic::Upstream {
+        let (problem, is_refused) = self.endpoints.catalog_problem().unwrap_or_default();
+        traffic::Upstream { problem, is_refused, ..self.description.clone() }
+    }
+
     pub(super) async fn connect(&self) -> io::Result<UpstreamConnection> {
         let dialers = self.dialers.clone();
         let handshake = move |stream, group: usize| {
@@ -88,7 +99,44 @@ impl RouteBuilder {
 
         let endpoints = Endpoints::new(self.network.clone(), &groups, selection);
         let catalog_updates = self.watch_catalog(upstream, filter, &endpoints);
-        Ok(Arc::new(Route { dialers: dialers.into(), endpoints, _catalog_updates: catalog_updates }))
+        let preferred_peer = self.preferred_peer(upstream);
+        let description = self.describe(upstream, &preferred_peer);
+        Ok(Arc::new(Route {
+            dialers: dialers.into(),
+            endpoints,
+            preferred_peer,
+            description,
+            _catalog_updates: catalog_updates,
+        }))
+    }
+
+    fn preferred_peer(&self, upstream: &Upstream) -> Peer {
+        let ProxyIdentity { trust_domain, datacenter: local, .. } = &self.identity;
+        let datacenter = upstream.groups.first().and_then(|group| group.datacenter.as_ref()).unwrap_or(local);
+
+        match &upstream.target {
+            UpstreamTarget::Service(service) => {
+                Peer::from(&SpiffeId::service(trust_domain.clone(), datacenter.clone(), service.clone()))
+            }
+            UpstreamTarget::Id(id) => Peer::from_id(id.clone()),
+            UpstreamTarget::Query(_) => Peer::Unidentified,
+        }
+    }
+
+    fn describe(&self, upstream: &Upstream, preferred_peer: &Peer) -> traffic::Upstream {
+        let Some((service, first)) = preferred_peer.service(&self.identity.trust_domain) else {
+            return traffic::Upstream::default();
+        };
+
+        let uses_catalog = upstream.groups.first().is_some_and(|group| group.remotes == Remotes::Catalog);
+        let failover = upstream.groups.iter().skip(1).filter_map(|group| group.datacenter.as_ref());
+        traffic::Upstream {
+            service: service.to_string(),
+            datacenters: [&first].into_iter().chain(failover).map(Name::to_string).collect(),
+            uses_catalog,
+            accepts_any_datacenter: !uses_catalog && upstream.groups.iter().all(|group| group.datacenter.is_none()),
+            ..traffic::Upstream::default()
+        }
     }
 
     pub(super) fn local_datacenter(&self) -> &Name {

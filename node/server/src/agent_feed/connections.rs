@@ -31,7 +31,7 @@ use tokio::{
     time::{Duration, Instant, sleep_until, timeout},
 };
 
-use super::settings;
+use super::{live_traffic::proxy_reports::StoredReport, settings};
 
 /// Interval at which cloned agents are reported to the other servers again.
 const REANNOUNCE_INTERVAL: Duration = Duration::from_secs(15);
@@ -69,6 +69,8 @@ pub struct ConnectedAgent {
     is_login_refused: bool,
     /// `None` while the agent has only default values, as most have.
     configuration: Option<Arc<ConfigurationReport>>,
+    /// `None` while the agent has reported no proxy on its current stream.
+    proxies: Option<Arc<StoredReport>>,
     streams: Vec<StreamOwner>,
     /// The time at which the agent's last stream ended.
     disconnected_at: Option<Instant>,
@@ -252,6 +254,18 @@ impl ConnectedAgents {
         Some(agent.configuration.as_deref().cloned().unwrap_or_default())
     }
 
+    /// Returns the report about the proxies of each connected agent that `is_selected` accepts.
+    pub(super) fn proxy_reports(
+        &self,
+        is_selected: impl Fn(&Name, Option<&StoredReport>) -> bool,
+    ) -> Vec<(Name, Option<Arc<StoredReport>>)> {
+        let agents = self.by_key.lock();
+        let connected = agents.values().filter(|agent| agent.disconnected_at.is_none());
+
+        let selected = connected.filter(|agent| is_selected(&agent.node, agent.proxies.as_deref()));
+        selected.map(|agent| (agent.node.clone(), agent.proxies.clone())).collect()
+    }
+
     /// Describes the connected agents that cannot apply a distributed setting or a definition file.
     pub(crate) fn configuration_problem(&self) -> Option<String> {
         let agents = self.by_key.lock();
@@ -302,6 +316,7 @@ impl ConnectedAgents {
             has_file_problems: false,
             is_login_refused: false,
             configuration: None,
+            proxies: None,
             streams: Vec::new(),
             disconnected_at: None,
             is_elsewhere: false,
@@ -313,6 +328,7 @@ impl ConnectedAgents {
         agent.address = address;
         agent.is_elsewhere = false;
         agent.configuration = None;
+        agent.proxies = None;
         if agent.disconnected_at.take().is_some() {
             agent.since = Instant::now();
         }
@@ -680,6 +696,12 @@ impl AgentPresence {
     pub fn record_configuration(&self, report: ConfigurationReport) {
         if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
             agent.configuration = Some(Arc::new(settings::bounded(&report)));
+        }
+    }
+
+    pub fn record_proxies(&self, report: Option<StoredReport>) {
+        if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
+            agent.proxies = report.map(Arc::new);
         }
     }
 

@@ -9,6 +9,7 @@ use carrack_client::{
 use clap::Args;
 use serde_json::json;
 
+use super::live_traffic;
 use crate::cli::{
     access::namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
     client::Client,
@@ -23,8 +24,14 @@ pub struct EdgesArgs {
     #[arg(value_name = "SERVICE")]
     pub service: Option<ServiceArg>,
     /// Show only service pairs whose most recent connection was denied
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["live", "watch"])]
     pub denied: bool,
+    /// Show each pair's current rate, success rate, latency and failures instead
+    #[arg(long)]
+    pub live: bool,
+    /// Like --live, and refresh every 2 seconds until stopped
+    #[arg(long)]
+    pub watch: bool,
 }
 
 /// The arguments of `carrack intention suggest`.
@@ -44,6 +51,10 @@ impl EdgesArgs {
             Some(service) => Some(service.resolve(client).await?),
             None => None,
         };
+        if self.live || self.watch {
+            return live_traffic::run(service.as_ref(), self.watch, client, output).await;
+        }
+
         let is_selected = |edge: &TrafficEdge| {
             let matches_service = match &service {
                 // Source names are case-sensitive, but destination names are not.

@@ -26,6 +26,7 @@ use carrack_proto::{
     lists::ListFormat,
 };
 use carrack_server::{
+    agent_feed::live_traffic::proxy_reports::StoredReport,
     agent_feed::{
         connections::AgentPresence,
         party_reports::AgentReporter,
@@ -182,6 +183,9 @@ impl AgentStream {
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Configuration(report)) })) => {
                             self.presence.record_configuration(report);
+                        }
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Proxies(report)) })) => {
+                            self.presence.record_proxies(StoredReport::new(&report, self.pod.is_some()));
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::WantsPod(known)) })) => {
                             let pod_watch = &self.context.agent_feed.pod_watch;

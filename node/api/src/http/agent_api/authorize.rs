@@ -1,21 +1,24 @@
 //! Handles `POST /v1/agent/connect/authorize` on an agent, using the data that the servers sent last. The request, the
 //! decision logic and the response are the same as on a server.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, num::NonZeroU16, sync::Arc};
 
 use axum::response::Response;
-use carrack_agent::state_cache::CacheLookupError;
+use carrack_agent::{live_traffic::Activity, state_cache::CacheLookupError};
 use carrack_authority::{
     access::intention::{
-        AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, RequestRules, ServicePort,
-        authorize,
+        AuthorizationContext, AuthorizationResult, ClientId, DecisionBasis, IntentionsBySource, Request, RequestRules,
+        ServicePort, authorize,
     },
     id::{Revision, Serial},
     revocation::Revocation,
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_base::json_body;
+use carrack_base::{
+    json_body,
+    live_traffic::{Cause, Counts, Failure, Pair, Peer, Role},
+};
 use carrack_client::intention::AuthorizeResponse;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -52,6 +55,32 @@ impl AgentApiState {
         if let Some(client) = query.client.to_spiffe_id() {
             self.traffic.record(&client, &query.target, decision);
         }
+    }
+
+    /// Counts a decision in the live traffic, for a proxy that does not report its outcome itself.
+    pub(crate) fn record_live_decision(
+        &self,
+        query: &AuthorizeRequest,
+        decision: &AuthorizationResult,
+        is_request: bool,
+    ) {
+        let mut activity = Activity { counts: Counts::for_attempt(is_request), ..Activity::default() };
+
+        if decision.is_allowed {
+            activity.counts.unobserved = 1;
+            activity.last_success = Some(Instant::now());
+        } else {
+            let cause = denial_cause(decision.basis, is_request);
+            activity.counts.add_failure(cause);
+            activity.last_failure = Some(Failure::new(cause, &decision.reason, query.port.map(NonZeroU16::get)));
+        }
+
+        let peer = match &query.client {
+            ClientId::Local(id) => id.into(),
+            ClientId::Foreign(id) => Peer::from_id(id.clone()),
+        };
+        let pair = Pair { service: query.target.clone(), role: Role::Destination, peer };
+        self.state_cache.live_traffic().record(pair, activity);
     }
 
     /// Authorizes the connection, and counts the decision. Returns `None` if no server has sent the bundle yet.
@@ -129,6 +158,21 @@ impl AgentApiState {
     }
 }
 
+const fn denial_cause(basis: DecisionBasis, is_request: bool) -> Cause {
+    match basis {
+        DecisionBasis::Revoked | DecisionBasis::RevokedIssuer | DecisionBasis::Certificate => {
+            Cause::CertificateRejected
+        }
+        DecisionBasis::L7Intention if is_request => Cause::DeniedRequest,
+        DecisionBasis::TrustDomain
+        | DecisionBasis::Namespace
+        | DecisionBasis::NoService
+        | DecisionBasis::L4Intention
+        | DecisionBasis::L7Intention
+        | DecisionBasis::Default => Cause::Denied,
+    }
+}
+
 pub(super) async fn handle(request: AgentRequestContext) -> Result<Response, HttpError> {
     let namespace = request.namespace().await?;
     let query =
@@ -151,6 +195,7 @@ pub(super) async fn handle(request: AgentRequestContext) -> Result<Response, Htt
         HttpError::Unavailable("this agent has not received the trust bundle from a server yet".into())
     })?;
     request.api_state.record_traffic(&query, &decision);
+    request.api_state.record_live_decision(&query, &decision, false);
 
     let response = ResponseBuilder::json(&AuthorizeResponse::from(decision), request.parameters.is_pretty)?;
     Ok(response.with_cache(Some(request.age())).into_response())

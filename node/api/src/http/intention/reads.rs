@@ -276,7 +276,7 @@ fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<S
 
 /// Builds the HTTP request to evaluate from the `path`, `method` and `header` parameters. Returns `None` if there is no
 /// `path`.
-fn http_request(request: &RequestContext) -> Result<Option<Request>, HttpError> {
+pub(super) fn http_request(request: &RequestContext) -> Result<Option<Request>, HttpError> {
     let headers: Vec<&str> = request.parameters.texts("header").collect();
     let Some(path) = request.parameters.text("path") else {
         let has_no_http_parameters = request.parameters.text("method").is_none() && headers.is_empty();
@@ -361,7 +361,7 @@ fn single_source(what: &str, text: &str, namespace: &Name) -> Result<Party, Http
     if party.is_wildcard() { service(what, text, namespace).map(Party::Service) } else { Ok(party) }
 }
 
-fn required_source(request: &RequestContext) -> Result<Party, HttpError> {
+pub(super) fn required_source(request: &RequestContext) -> Result<Party, HttpError> {
     match single_source("source", required(request, "source")?, &request.namespace()?)? {
         Party::Foreign(id) if *id.trust_domain() == request.api_state.context.identity.trust_domain => {
             Err(HttpError::BadRequest(format!("source is invalid: {OWN_FULL_ID}")))
@@ -371,7 +371,7 @@ fn required_source(request: &RequestContext) -> Result<Party, HttpError> {
 }
 
 /// Parses a destination that must be one service, with an optional port.
-fn required_target(request: &RequestContext) -> Result<(Name, Option<NonZeroU16>), HttpError> {
+pub(super) fn required_target(request: &RequestContext) -> Result<(Name, Option<NonZeroU16>), HttpError> {
     let (text, namespace) = (required(request, "destination")?, request.namespace()?);
     if let Party::Port(port) = party("destination", text, &namespace)? {
         return Ok((port.service().clone(), Some(port.port())));

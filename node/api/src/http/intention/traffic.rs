@@ -10,13 +10,14 @@ use carrack_authority::{
     },
     spiffe::TrustDomain,
 };
-use carrack_client::intention::TrafficEdge;
+use carrack_client::{intention::TrafficEdge, live_traffic::LiveTraffic};
+use carrack_server::service::{
+    live_traffic::{self, TrafficFilter},
+    parse_service,
+};
 
 use super::authorize::partner_roots;
-use crate::http::{
-    request::context::{RequestContext, StateView},
-    response::Reply,
-};
+use crate::http::{request::context::RequestContext, response::Reply};
 
 fn traffic_edge(flow: &Flow, state: &State, own_domain: &TrustDomain, default: DefaultPolicy) -> TrafficEdge {
     let observation = &flow.observation;
@@ -83,19 +84,45 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
     let default = request.api_state.context.settings.default_policy;
     let own_domain = &request.api_state.context.identity.trust_domain;
 
-    let read = |view: &StateView| {
-        let administered = view.caller.administered_namespace(&request.parameters, view.state())?;
-        let is_listed = |namespace: &str| match &administered {
-            Some(administered) => namespace == administered.as_str(),
-            None => request.parameters.covers_namespace(namespace),
-        };
-
-        // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
-        let flows = view.state().access().flows().all().filter(|flow| {
-            flow.observation.namespaces(own_domain).all(|name| view.state().access().has_namespace(name))
-                && flow.observation.namespaces(own_domain).any(is_listed)
-        });
-        Ok(flows.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), own_domain, default)).collect::<Vec<_>>())
+    let (view, index) = request.watched(WatchKey::Flows).await?;
+    let state = view.state();
+    let administered = view.caller.administered_namespace(&request.parameters, state)?;
+    let is_listed = |namespace: &str| match &administered {
+        Some(administered) => namespace == administered.as_str(),
+        None => request.parameters.covers_namespace(namespace),
     };
-    request.read(WatchKey::Flows, read).await
+
+    // The Raft log updates a known pair only once an hour. The state is read first, so that nothing counts twice.
+    let uncommitted = live_traffic::uncommitted_counts(&request.api_state.context, state, view.token()?).await;
+    let describe = |flow: &Arc<Flow>| {
+        let mut edge = traffic_edge(flow, state, own_domain, default);
+        let pair = (flow.observation.destination.clone(), flow.observation.source.clone());
+
+        let (allowed, denied) = uncommitted.get(&pair).copied().unwrap_or_default();
+        edge.allowed = edge.allowed.saturating_add(allowed);
+        edge.denied = edge.denied.saturating_add(denied);
+        edge
+    };
+
+    // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
+    let flows = state.access().flows().all().filter(|flow| {
+        flow.observation.namespaces(own_domain).all(|name| state.access().has_namespace(name))
+            && flow.observation.namespaces(own_domain).any(is_listed)
+    });
+    Ok(request.json(&Vec::from_iter(flows.map(describe)))?.with_index(index).with_freshness(view.freshness))
+}
+
+/// `GET /v1/carrack/edges/live`
+pub(crate) async fn read_live(request: RequestContext) -> Reply<LiveTraffic> {
+    let namespace = request.listed_namespace();
+    let service = request.parameters.text("service").filter(|text| !text.is_empty());
+    let service = service.map(|text| parse_service("service", text, &namespace)).transpose()?;
+
+    // A qualified service may be outside the request's namespace.
+    let selected = request.parameters.explicit_namespace.as_ref().filter(|_| service.is_none());
+    let filter = TrafficFilter { service: service.as_ref(), namespace: selected };
+
+    let view = request.view().await?;
+    let traffic = live_traffic::read(&request.api_state.context, view.state(), view.token()?, filter).await?;
+    Ok(request.json(&traffic)?.with_freshness(view.freshness))
 }

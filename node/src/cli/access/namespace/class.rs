@@ -125,6 +125,7 @@ impl NamespaceClass {
                 | IntentionCommand::Suggest(_),
             )
             | Command::Edges(_)
+            | Command::Diagnose(_)
             | Command::Proxy(_)
             | Command::Envoy(EnvoyCommand::Bootstrap(_))
             | Command::Issuance(IssuanceCommand::Export(_)) => Scoped,

@@ -1,0 +1,120 @@
+//! Streams the proxy's state and its traffic counts to the agent. An idle proxy sends nothing.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use carrack_authority::spiffe::Name;
+use carrack_base::{
+    grpc_client::failure_reason,
+    live_traffic::{LISTED_MAX, age_ms},
+    log,
+};
+use carrack_proto::traffic::{ProxyReport, ProxyStatus, proxy_reports_client::ProxyReportsClient};
+use futures::{Stream, StreamExt, stream};
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use crate::{agent::SharedAgent, health::Health, listeners::Listeners, metrics::ProxyMetrics};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay after a refusal by an agent of an older release.
+const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// Maximum number of samples per message. The largest ones then still fit the agent's size limit.
+const BATCH_SAMPLES_MAX: usize = 100;
+
+pub(crate) struct Reporter {
+    pub(crate) agent: SharedAgent,
+    pub(crate) health: Arc<Health>,
+    pub(crate) metrics: Arc<ProxyMetrics>,
+    /// Unset until the proxy has its identity.
+    pub(crate) listeners: OnceLock<Arc<Listeners>>,
+    pub(crate) is_transparent: bool,
+}
+
+/// A status without its age, and the time of the last change that can have repaired a fault.
+type State = (ProxyStatus, Option<Instant>);
+
+impl Reporter {
+    /// Sends the reports until the future is dropped.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut interrupted_at: Option<Instant> = None;
+
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            let Some(service) = self.agent.service() else { continue };
+
+            // The stream cannot tell whether it has reached the agent, so a short one continues the outage.
+            let opened_at = Instant::now();
+            self.metrics.traffic.restart(interrupted_at.map(|time| time.elapsed()));
+            let result = self.clone().stream(service).await;
+            if interrupted_at.is_none() || opened_at.elapsed() > REPORT_INTERVAL {
+                interrupted_at = Some(Instant::now());
+            }
+
+            if let Err(status) = result {
+                log::debug!(reason = failure_reason(&status), "cannot report the traffic to the agent; retrying");
+                if status.code() == Code::Unimplemented {
+                    sleep(UNSUPPORTED_RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn stream(self: Arc<Self>, service: Name) -> Result<(), Status> {
+        let mut client = ProxyReportsClient::new(self.agent.current_channel()?);
+
+        client.report(self.messages(service)).await.map(drop)
+    }
+
+    fn messages(self: Arc<Self>, service: Name) -> impl Stream<Item = ProxyReport> + Send + 'static {
+        let batches = stream::unfold((self, service, None), |(reporter, service, mut sent)| async move {
+            if sent.is_some() {
+                sleep(REPORT_INTERVAL).await;
+            }
+
+            let messages = reporter.next_messages(&service, &mut sent);
+            Some((stream::iter(messages), (reporter, service, sent)))
+        });
+        batches.flatten()
+    }
+
+    fn next_messages(&self, service: &Name, sent: &mut Option<State>) -> Vec<ProxyReport> {
+        let mut messages = Vec::new();
+
+        let state = self.state(service);
+        if sent.as_ref() != Some(&state) {
+            let (status, changed_at) = sent.insert(state).clone();
+            let status = ProxyStatus { change_age_ms: changed_at.map(age_ms).unwrap_or_default(), ..status };
+            messages.push(ProxyReport { status: Some(status), samples: Vec::new() });
+        }
+
+        let samples = self.metrics.traffic.take_samples(service);
+        let batches = samples.chunks(BATCH_SAMPLES_MAX);
+        messages.extend(batches.map(|batch| ProxyReport { status: None, samples: batch.to_vec() }));
+        messages
+    }
+
+    fn state(&self, service: &Name) -> State {
+        let mut status =
+            ProxyStatus { service: service.to_string(), is_transparent: self.is_transparent, ..ProxyStatus::default() };
+
+        let Some((serial, installed_at)) = self.agent.certificate() else {
+            status.start_problem = self.agent.last_error();
+            return (status, None);
+        };
+        status.serial = serial.0.to_vec().into();
+        status.has_expired_certificate = self.agent.certificate_expired_at().is_some();
+        status.start_problem = self.health.start_problem().unwrap_or_default();
+
+        let mut changed_at = self.health.changed_at().max(Some(installed_at));
+        if let Some(listeners) = self.listeners.get() {
+            changed_at = changed_at.max(listeners.describe(&mut status));
+        }
+
+        status.has_more_upstreams = status.upstreams.len() > LISTED_MAX;
+        status.upstreams.truncate(LISTED_MAX);
+        (status, changed_at)
+    }
+}
