@@ -15,7 +15,7 @@ const SOURCES_PER_DESTINATION: usize = 100;
 const REQUESTS: usize = 20;
 /// The web UI paths to time. The searches match nothing, so they scan every certificate. The style sheet is the
 /// baseline for HTTP overhead.
-const PAGES: [&str; 12] = [
+const PAGES: [&str; 16] = [
     "assets/ui.css",
     "",
     "trust",
@@ -26,6 +26,10 @@ const PAGES: [&str; 12] = [
     "certificates?usage=expiring",
     "intentions",
     "intentions?search=none",
+    "intentions?view=matrix",
+    "intentions?view=traffic",
+    "intentions/explain?source=client-0&destination=service-0",
+    "services/details?service=service-0",
     "access",
     "audit",
 ];

@@ -1,10 +1,20 @@
 //! The web UI in Chromium. `CARRACK_SCREENSHOTS=DIR` saves a screenshot of every view, at two window widths and in the
 //! light and dark themes.
 
-use std::{fs, time::Duration};
+use std::{collections::BTreeMap, fs, net::SocketAddr, time::Duration};
 
 use carrack_tests::{
-    agent::Agent, cluster::Cluster, foreign::Node, load::csr, oidc::NpmProvider, round_robin::RoundRobinProxy, wan::Wan,
+    agent::Agent,
+    cluster::Cluster,
+    discovery::{Datacenter, Host},
+    foreign::Node,
+    load::csr,
+    oidc::NpmProvider,
+    ports::free_address,
+    proxy::Proxy,
+    round_robin::RoundRobinProxy,
+    tokens::team_administrator,
+    wan::Wan,
 };
 use serde_json::{Value, json};
 
@@ -85,4 +95,87 @@ fn a_responder_is_warned_of_hidden_data_and_of_an_ending_session_in_chromium() {
         "token": cluster.token,
     });
     run_scenario(&node, "limited_session.js", &setup);
+}
+
+/// The protocol of a service's application, if it has one.
+#[derive(Clone, Copy, PartialEq)]
+enum Serves {
+    Nothing,
+    Tcp,
+    Http,
+}
+
+/// Proxies whose applications and clients run in the scenario's script.
+#[derive(Default)]
+struct Mesh {
+    proxies: Vec<Proxy>,
+    /// The address on which each service's application has to listen.
+    applications: BTreeMap<String, SocketAddr>,
+    /// The plaintext listener of each pair, by `SOURCE>DESTINATION`.
+    upstreams: BTreeMap<String, SocketAddr>,
+}
+
+impl Mesh {
+    fn start_proxy(&mut self, host: &Host, service: &str, serves: Serves, upstreams: &[&str]) {
+        let mut flags = String::new();
+        if serves != Serves::Nothing {
+            let application = free_address();
+            flags += &format!("--listen {} --to {application} --register", free_address());
+            if serves == Serves::Http {
+                flags += &format!(" --http-port {}", application.port());
+            }
+            self.applications.insert(service.into(), application);
+        }
+
+        for upstream in upstreams {
+            let listener = free_address();
+            flags += &format!(" --upstream {upstream}={listener}");
+            self.upstreams.insert(format!("{service}>{upstream}"), listener);
+        }
+
+        self.proxies.push(host.start_proxy(service, &flags));
+    }
+}
+
+#[test]
+#[ignore = "run by .ci/full slow"]
+fn the_topology_shows_live_traffic_and_leads_to_the_cause_of_a_failure_in_chromium() {
+    let node = Node::with_clients().expect("failed to install the third-party clients");
+    let datacenter = Datacenter { cluster: Cluster::form(1) };
+    let team = team_administrator(&datacenter.cluster.client());
+
+    // With `inventory`, these make 100 upstreams. They have no instances.
+    let backends = Vec::from_iter((1..100).map(|number| format!("backend-{number:02}")));
+    let many_upstreams = Vec::from_iter(backends.iter().map(String::as_str).chain(["inventory"]));
+    let services: [(&str, Serves, &[&str]); 8] = [
+        ("storefront", Serves::Nothing, &["checkout"]),
+        ("mobile-api", Serves::Nothing, &["checkout"]),
+        ("reports", Serves::Nothing, &["checkout"]),
+        ("checkout", Serves::Http, &["payments", "inventory", "orders-db"]),
+        ("payments", Serves::Http, &[]),
+        ("inventory", Serves::Http, &[]),
+        ("orders-db", Serves::Tcp, &[]),
+        ("aggregator", Serves::Nothing, &many_upstreams),
+    ];
+
+    let host = datacenter.add_host("host-1", &services.map(|(service, ..)| service));
+    let mut mesh = Mesh::default();
+    for (service, serves, upstreams) in services {
+        mesh.start_proxy(&host, service, serves, upstreams);
+    }
+
+    // One login cannot have the services of two namespaces.
+    let team_host = datacenter.add_host("host-2", &["team/billing", "team/ledger"]);
+    mesh.start_proxy(&team_host, "team/billing", Serves::Nothing, &["team/ledger"]);
+    mesh.start_proxy(&team_host, "team/ledger", Serves::Http, &[]);
+
+    let setup = json!({
+        "servers": [{ "url": format!("http://{}", datacenter.cluster.any().http) }],
+        "agent": format!("http://{}", host.agent.http),
+        "token": datacenter.cluster.token,
+        "administrator": team.token(),
+        "applications": mesh.applications,
+        "upstreams": mesh.upstreams,
+    });
+    run_scenario(&node, "live_traffic.js", &setup);
 }

@@ -4,6 +4,8 @@ const REFRESH_MS = 2000;
 const TIMEOUT_MS = 10_000;
 /** A page that takes long to render is refreshed less often, so that it uses at most a tenth of a server's core. */
 const IDLE_FACTOR = 10;
+/** Live traffic is up to 13 s old when it is read, so its pages may use a quarter of a core to keep up. */
+const TRAFFIC_IDLE_FACTOR = 3;
 const REFRESH_MAX_MS = 10_000;
 const EXPIRY_CHECK_MS = 1000;
 
@@ -137,6 +139,18 @@ async function untilVisible() {
 }
 
 /**
+ * Returns the pause after a refresh that took `elapsed` milliseconds.
+ * @param {number} elapsed
+ * @param {HTMLElement} content
+ */
+function delayAfter(elapsed, content) {
+  if (content.dataset.live === "traffic") {
+    return Math.min(Math.max(REFRESH_MS - elapsed, TRAFFIC_IDLE_FACTOR * elapsed), REFRESH_MAX_MS);
+  }
+  return Math.min(Math.max(REFRESH_MS, IDLE_FACTOR * elapsed), REFRESH_MAX_MS);
+}
+
+/**
  * @param {HTMLElement} content
  * @param {HTMLElement} banner
  */
@@ -147,7 +161,7 @@ async function keepUpToDate(content, banner) {
     await untilVisible();
     const start = performance.now();
     const failure = await refresh(content);
-    delay = failure ? REFRESH_MS : Math.min(Math.max(REFRESH_MS, IDLE_FACTOR * (performance.now() - start)), REFRESH_MAX_MS);
+    delay = failure ? REFRESH_MS : delayAfter(performance.now() - start, content);
     if (!failure) updatedAt = new Date();
     const text = failure ? `This data is stale: it is from ${updatedAt.toLocaleTimeString()}. ${failure} Retrying.` : "";
     if (banner.textContent !== text) banner.textContent = text;

@@ -25,6 +25,9 @@ use crate::{
 
 /// A page shows an error for a server or datacenter that does not respond within this time, and renders the rest.
 const READ_TIMEOUT: Duration = Duration::from_millis(2500);
+/// The limit for a response that itself waits for other servers, and reports those that are unreachable. A diagnosis
+/// waits 8 s for another datacenter, and `ui.js` gives up on a page after 10 s.
+const GATHER_TIMEOUT: Duration = Duration::from_millis(9500);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The API's limit for one request.
 const CHECKS_PER_REQUEST: usize = 64;
@@ -32,7 +35,7 @@ const CHECKS_PER_REQUEST: usize = 64;
 pub(crate) type Query<'a> = [(&'static str, &'a str)];
 
 /// An error to show to the user.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) status: StatusCode,
     pub(crate) message: String,
@@ -107,7 +110,16 @@ impl<'a> Api<'a> {
 
     /// Reads the server's local state, so that pages also work without a quorum.
     pub(crate) async fn read<R>(&self, request: Request<R>, query: &Query<'_>) -> Result<Response<()>, Failure> {
-        let response = self.read_local_state(request, query).await?;
+        self.read_within(READ_TIMEOUT, request, query).await
+    }
+
+    async fn read_within<R>(
+        &self,
+        limit: Duration,
+        request: Request<R>,
+        query: &Query<'_>,
+    ) -> Result<Response<()>, Failure> {
+        let response = self.read_local_state(limit, request, query).await?;
         for omission in response.omissions() {
             self.limits.add(Limit::Filtered(omission));
         }
@@ -120,20 +132,25 @@ impl<'a> Api<'a> {
         endpoint: &'static Endpoint<(), R>,
         query: &Query<'_>,
     ) -> Result<R, Failure> {
-        Ok(self.read_local_state(endpoint.request(), query).await?.decode()?.value)
+        Ok(self.read_local_state(READ_TIMEOUT, endpoint.request(), query).await?.decode()?.value)
     }
 
-    async fn read_local_state<R>(&self, request: Request<R>, query: &Query<'_>) -> Result<Response<()>, Failure> {
-        self.send_with_timeout(encode(request.flag("stale", true), query)?).await
+    async fn read_local_state<R>(
+        &self,
+        limit: Duration,
+        request: Request<R>,
+        query: &Query<'_>,
+    ) -> Result<Response<()>, Failure> {
+        self.send_within(limit, encode(request.flag("stale", true), query)?).await
     }
 
     /// Reads after this server has applied every committed write. Needs a quorum.
     pub(crate) async fn read_consistent<R: DeserializeOwned>(&self, request: Request<R>) -> Result<R, Failure> {
-        Ok(self.send_with_timeout(encode(request.flag("consistent", true), &[])?).await?.decode()?.value)
+        Ok(self.send_within(READ_TIMEOUT, encode(request.flag("consistent", true), &[])?).await?.decode()?.value)
     }
 
-    async fn send_with_timeout(&self, request: http::Request<Body>) -> Result<Response<()>, Failure> {
-        let response = timeout(READ_TIMEOUT, self.send(request)).await;
+    async fn send_within(&self, limit: Duration, request: http::Request<Body>) -> Result<Response<()>, Failure> {
+        let response = timeout(limit, self.send(request)).await;
         response.map_err(|_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the request got no response in time"))?
     }
 
@@ -144,6 +161,15 @@ impl<'a> Api<'a> {
         query: &Query<'_>,
     ) -> Result<R, Failure> {
         Ok(self.read(endpoint.request(), query).await?.decode()?.value)
+    }
+
+    /// Like [`Self::get`], for an endpoint that collects its response from other servers or datacenters.
+    pub(crate) async fn gather<R: DeserializeOwned>(
+        &self,
+        endpoint: &'static Endpoint<(), R>,
+        query: &Query<'_>,
+    ) -> Result<R, Failure> {
+        Ok(self.read_within(GATHER_TIMEOUT, endpoint.request(), query).await?.decode()?.value)
     }
 
     /// Returns whether the token passes each check.

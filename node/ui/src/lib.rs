@@ -135,7 +135,7 @@ async fn route_visit(visit: &Visit<'_>) -> Result<Response, Failure> {
         ("GET", "/ui/mtls") => views::mtls::show(visit).await,
         ("GET", "/ui/agents") => views::agents::list(visit).await,
         ("GET", "/ui/intentions") => views::intentions::list(visit).await,
-        ("GET", "/ui/intentions/explain") => views::intentions::explain(visit).await,
+        ("GET", "/ui/intentions/explain") => views::intentions::explanation::show(visit).await,
         ("GET", "/ui/intentions/edit") => views::intentions::edit(visit).await,
         ("GET", "/ui/access") => views::access::list(visit).await,
         ("GET", "/ui/access/policy") => views::access::policy(visit).await,

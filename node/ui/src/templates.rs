@@ -39,6 +39,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "explain.html",
     "failure.html",
     "intentions.html",
+    "live_traffic.html",
     "mtls.html",
     "new_token.html",
     "overview.html",
@@ -54,6 +55,7 @@ const SOURCES: &[(&str, &str)] = sources![
     "services.html",
     "sign_in.html",
     "signed_in.html",
+    "topology.html",
     "trust.html"
 ];
 
@@ -230,7 +232,9 @@ mod tests {
                 &LIST_ACME_CREDENTIALS.operation,
             ],
             "denials.html" => &[&LIST_EDGES.operation],
-            "explain.html" | "intentions.html" => &[&EXPLAIN_INTENTION.operation, &LIST_EDGES.operation],
+            "explain.html" => &[&DIAGNOSE_CONNECTION.operation, &EXPLAIN_INTENTION.operation, &LIST_EDGES.operation],
+            "intentions.html" => &[&EXPLAIN_INTENTION.operation, &LIST_EDGES.operation],
+            "live_traffic.html" | "topology.html" => &[&READ_LIVE_TRAFFIC.operation, &LIST_INTENTIONS.operation],
             "mtls.html" => &[&LIST_MTLS_STATUSES.operation],
             "new_token.html" => &[&LIST_POLICIES.operation],
             "overview.html" => &[&READ_STATUS.operation],
@@ -274,8 +278,9 @@ mod tests {
     fn undefined_fields(name: &str, source: &str) -> Vec<String> {
         let pattern = |text| Regex::new(text).unwrap();
         let block = pattern(r"(?s)\{\{.*?\}\}|\{%.*?%\}");
-        let field =
-            pattern(r#"(?:attribute=|attr\()"(\w+)"|"[^"]*"|'[^']*'|(?:query|loop|parts|access)\.\w+|\.([A-Za-z]\w*)"#);
+        let field = pattern(
+            r#"(?:attribute=|attr\()"(\w+)"|"[^"]*"|'[^']*'|(?:query|loop|parts|access|live)\.\w+|\.([A-Za-z]\w*)"#,
+        );
 
         let schemas = schemas(name);
         let code = rust_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));

@@ -56,6 +56,17 @@ async function inspect(page, name) {
   assert.equal(await page.evaluate(() => window.injected), undefined);
 }
 
+/** Saves the open page in grayscale, to show whether its states can be told apart without color. */
+async function inspectWithoutColor(page, name) {
+  if (!screenshots) return;
+
+  const devtools = await page.context().newCDPSession(page);
+  await devtools.send("Emulation.setEmulatedVisionDeficiency", { type: "achromatopsia" });
+  await page.screenshot({ path: `${screenshots}/${name}-grayscale.png`, fullPage: true, caret: "initial" });
+  await devtools.send("Emulation.setEmulatedVisionDeficiency", { type: "none" });
+  await devtools.detach();
+}
+
 const click = (page, role, name) => page.getByRole(role, { name, exact: true }).click();
 const open = (page, name) => page.getByRole("navigation", { name: "Views" }).getByRole("link", { name }).click();
 const see = (page, text) => page.getByText(text).filter({ visible: true }).first().waitFor();
@@ -92,4 +103,4 @@ async function runSteps(allowedPrefixes, steps) {
   }
 }
 
-module.exports = { api, click, confirm, idempotentApi, inspect, open, runSteps, see, setup, until };
+module.exports = { api, click, confirm, idempotentApi, inspect, inspectWithoutColor, open, runSteps, see, setup, until };

@@ -1,6 +1,7 @@
 //! The sessions and permission checks of the web UI, without a browser. `tests/foreign/web_ui.rs` drives its pages.
 
 mod credentials;
+mod diagnosis;
 mod hidden_data;
 mod oidc;
 mod revocations;

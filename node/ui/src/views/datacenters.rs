@@ -55,7 +55,17 @@ pub(crate) fn is_token_exposed_by_link(visit: &Visit<'_>) -> bool {
     let identified = service.spiffe_id.as_ref().and_then(SpiffeId::datacenter).map_or("", Name::as_str);
 
     let trusted = ["", visit.datacenter(), primary.as_str()];
-    !trusted.contains(&visit.field("dc")) || !trusted.contains(&identified)
+    [visit.field("dc"), visit.field("destination_dc"), identified].iter().any(|selected| !trusted.contains(selected))
+}
+
+/// Returns whether this server could forward the token's secret to a third datacenter, which only the user may choose.
+pub(super) fn can_expose_token(visit: &Visit<'_>) -> bool {
+    let applied = visit.ui.context.replica.state();
+    let Some(primary) = applied.state.cluster().primary() else { return false };
+
+    let has_other_secondary =
+        applied.state.federation().datacenters().any(|other| other.name.as_str() != primary.as_str());
+    has_other_secondary && !visit.token.local
 }
 
 pub(super) async fn all(visit: &Visit<'_>) -> Result<Vec<Datacenter>, Failure> {

@@ -1,10 +1,9 @@
-//! The list of intentions, and the pages for one pair of services.
+//! The lists of intentions and of traffic, and the form that edits an intention.
 
+pub(crate) mod explanation;
 mod filter;
 mod matrix;
 pub(super) mod traffic;
-
-use std::cmp::Reverse;
 
 use axum::{
     http::StatusCode,
@@ -13,14 +12,14 @@ use axum::{
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_client::{
     acl::PermissionCheck,
-    endpoints::{EXPLAIN_INTENTION, LIST_INTENTIONS, READ_INTENTION},
+    endpoints::{LIST_INTENTIONS, READ_INTENTION},
     intention::IntentionEntry,
 };
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::filter::IntentionFilter;
-use super::{paginate, services::Scope};
+use super::{live_traffic, paginate, services::Scope};
 use crate::{
     api::{Failure, permission},
     browser::url,
@@ -110,11 +109,6 @@ pub(crate) fn return_page(visit: &Visit<'_>) -> String {
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let filter = IntentionFilter::new(visit);
 
-    let listed = visit.api.read(LIST_INTENTIONS.request(), &[("ns", "*")]).await?;
-    let is_filtered = !listed.omissions().is_empty();
-    let all = Vec::from_iter(listed.decode::<Vec<_>>()?.value.into_iter().map(|intention| Row::new(visit, intention)));
-    let rows = Vec::from_iter(all.iter().filter(|row| filter.matches(row)));
-
     let scope = Scope::for_namespace(visit, visit.namespace()).await?;
     scope.limit_page(visit);
 
@@ -122,7 +116,18 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let may_read_traffic = edges.is_some();
     let mut edges = edges.unwrap_or_default();
     edges.retain(|edge| filter.matches_pair(&edge.source, &edge.destination));
-    edges.sort_by_key(|edge| Reverse((edge.denied, edge.allowed)));
+
+    let blocked = edges.iter().filter(|edge| traffic::is_blocked(edge)).count();
+    let mut values = json!({ "may_read_traffic": may_read_traffic, "blocked": blocked });
+    if visit.field("view") == "traffic" {
+        values["view"] = json!("traffic");
+        return list_traffic(visit, scope, &filter, values).await;
+    }
+
+    let listed = visit.api.read(LIST_INTENTIONS.request(), &[("ns", "*")]).await?;
+    let is_filtered = !listed.omissions().is_empty();
+    let all = Vec::from_iter(listed.decode::<Vec<_>>()?.value.into_iter().map(|intention| Row::new(visit, intention)));
+    let rows = Vec::from_iter(all.iter().filter(|row| filter.matches(row)));
 
     let observed = edges.iter().map(|edge| (&*edge.source, &*edge.destination));
     let pairs = Vec::from_iter(observed.chain(rows.iter().map(|row| (&*row.source, &*row.destination))));
@@ -132,70 +137,51 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
         _ => "list",
     };
 
-    let mut values = if view == "denials" {
+    if view == "denials" {
         let denials = traffic::denials(&edges);
         let (page_rows, pages) = paginate(visit, &denials);
-        json!({ "denials": traffic::denial_rows(visit, page_rows).await?, "pages": pages })
+        values["denials"] = json!(traffic::denial_rows(visit, page_rows).await?);
+        values["pages"] = pages;
     } else {
         let (page_rows, pages) = paginate(visit, &rows);
-        let page_rows = mark_writable(visit, page_rows.iter().copied().cloned().collect()).await?;
-        json!({ "intentions": page_rows, "pages": pages })
-    };
+        values["intentions"] = json!(mark_writable(visit, page_rows.iter().copied().cloned().collect()).await?);
+        values["pages"] = pages;
+    }
     if view == "matrix" {
-        values["matrix"] = matrix::build(visit, pairs, &edges, &all).await?;
+        values["matrix"] = matrix::build(visit, &pairs, &edges, &all).await?;
     }
 
     values["view"] = json!(view);
     values["is_filtered"] = json!(is_filtered);
-    values["may_read_traffic"] = json!(may_read_traffic);
-    values["blocked"] = json!(edges.iter().filter(|edge| traffic::is_blocked(edge)).count());
     visit.render("intentions.html", values)
 }
 
-pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let [source, destination, namespace] = pair(visit);
-    if source.1.is_empty() || destination.1.is_empty() {
-        return visit.render("explain.html", json!({}));
-    }
-
-    let path = visit.field("path");
-    let method = if path.is_empty() { "" } else { visit.field("method") };
-    let query = [source, destination, namespace, ("path", path), ("method", method)];
-    let decision = match visit.api.get(&EXPLAIN_INTENTION, &query).await {
-        Ok(decision) => decision,
-        Err(failure) => return visit.render("explain.html", json!({ "error": failure.message })),
+/// Shows the live traffic. It reads no intentions, because it has to be fast enough to refresh every 2 seconds.
+async fn list_traffic(
+    visit: &Visit<'_>,
+    scope: Scope<'_>,
+    filter: &IntentionFilter<'_>,
+    mut values: Value,
+) -> Result<Response, Failure> {
+    let traffic = match live_traffic::read(visit, scope, None).await {
+        Ok(traffic) => traffic.unwrap_or_default(),
+        Err(failure) => {
+            values["error"] = json!(failure.message);
+            return visit.render("intentions.html", values);
+        }
     };
 
-    let matching =
-        decision.intention.iter().chain(&decision.overridden).map(|intention| Row::new(visit, intention.clone()));
-    let matching = mark_writable(visit, matching.collect()).await?;
-    let is_writable = check_destinations(visit, "write", &[destination.1]).await? == [true];
+    let edges = Vec::from_iter(traffic.edges.iter().filter(|edge| filter.matches_traffic(edge)));
+    let (page_rows, pages) = paginate(visit, &edges);
 
-    let services = [source, destination].map(|(_, name)| qualified(visit, namespace.1, name));
-    let scope = Scope::for_namespace(visit, namespace.1).await?;
-    let is_in_scope = |service: &String| {
-        scope.includes(service.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace))
-    };
-    if !services.iter().any(is_in_scope) {
-        scope.limit_page(visit);
-    }
-
-    let mut traffic = traffic::read(visit, scope).await?.unwrap_or_default();
-    traffic.retain(|edge| [&edge.source, &edge.destination] == services.each_ref());
-
-    // A plain allow would discard HTTP rules, cannot help a source whose trust domain is not federated, and does not
-    // override the denial of a port.
-    let is_overridable = |intention: &IntentionEntry| {
-        let is_port = |name: &str| without_port(name) != name;
-        intention.action.as_deref() == Some("deny") && (is_port(destination.1) || !is_port(&intention.destination_name))
-    };
-    let is_plain_denial = !decision.allowed && decision.intention.as_ref().is_none_or(is_overridable);
-
-    let values = json!({
-        "decision": decision, "matching": matching, "traffic": traffic, "existing": existing(visit).await?,
-        "is_writable": is_writable, "is_plain_denial": is_plain_denial,
+    values["traffic"] = json!({
+        "rows": Vec::from_iter(page_rows.iter().map(|edge| live_traffic::row(visit, edge))),
+        "counts": live_traffic::count_by_health(&edges),
+        "gaps": traffic.gaps,
+        "window_seconds": traffic.window_seconds,
     });
-    visit.render("explain.html", values)
+    values["pages"] = pages;
+    visit.render("intentions.html", values)
 }
 
 pub(crate) async fn edit(visit: &Visit<'_>) -> Result<Response, Failure> {

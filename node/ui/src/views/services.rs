@@ -4,6 +4,7 @@ mod inventory;
 mod page;
 mod peers;
 mod scope;
+mod topology;
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ pub(crate) async fn names(visit: &Visit<'_>, scope: Scope<'_>) -> Result<Vec<Str
 }
 
 /// Returns a name that means the same service for every user.
-fn full_name(service: &Name) -> String {
+pub(super) fn full_name(service: &Name) -> String {
     format!("{}/{}", service.namespace(), service.local())
 }
 

@@ -71,7 +71,7 @@ fn a_namespace_administrator_sees_its_own_services_and_allows_a_denied_caller() 
     assert_contains(section(&details, "names"), "db.internal");
 
     let forbidden = page(&browser, "/ui/services/details?service=default/payroll");
-    assert_eq!(forbidden.matches("This section needs").count(), 6, "{forbidden}");
+    assert_eq!(forbidden.matches("This section needs").count(), 7, "{forbidden}");
     assert_eq!(get(&browser, "/ui/services/details?service=*").status, 400);
 
     let explanation = page(&browser, "/ui/intentions/explain?source=default/payroll&destination=db&service=db");
@@ -119,6 +119,7 @@ fn many_services_are_paginated_and_their_intentions_default_to_a_list() {
 
     for (path, expected) in [
         ("intentions?view=matrix", "sources not shown"),
+        ("intentions?view=matrix&rows=5", "client-59 to db:"),
         ("intentions?view=denials", "No denials"),
         ("intentions?search=DB", ">61 intentions<"),
         ("intentions?source=CLIENT-1&destination=db", ">10 intentions<"),
@@ -126,6 +127,8 @@ fn many_services_are_paginated_and_their_intentions_default_to_a_list() {
         ("services", "Page 1 of 2"),
         ("services?search=Client-5", ">10 services<"),
         ("services/details?service=default/db", "Show all 61"),
+        ("services/details?service=default/db", "Show all 60 callers"),
+        ("services/details?service=default/db&section=topology&page=2", "Diagnose client-59 to db"),
         ("services/details?service=default/db&section=callers&page=2", ">client-59<"),
     ] {
         assert_contains(&page(&browser, &format!("/ui/{path}")), expected);

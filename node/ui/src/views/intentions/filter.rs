@@ -1,5 +1,7 @@
 //! The filter above the list of intentions.
 
+use carrack_client::live_traffic::LiveEdge;
+
 use super::Row;
 use crate::visit::Visit;
 
@@ -10,6 +12,8 @@ pub(super) struct IntentionFilter<'a> {
     destination: String,
     /// `allow`, `deny`, or `permissions` for HTTP rules.
     effect: &'a str,
+    /// The health of live traffic.
+    health: &'a str,
 }
 
 impl<'a> IntentionFilter<'a> {
@@ -20,12 +24,18 @@ impl<'a> IntentionFilter<'a> {
             source: name("source"),
             destination: name("destination"),
             effect: visit.field("effect"),
+            health: visit.field("health"),
         }
     }
 
     pub(super) fn matches(&self, row: &Row) -> bool {
         let effect = row.intention.action.as_deref().unwrap_or("permissions");
         (self.effect.is_empty() || self.effect == effect) && self.matches_pair(&row.source, &row.destination)
+    }
+
+    pub(super) fn matches_traffic(&self, edge: &LiveEdge) -> bool {
+        (self.health.is_empty() || self.health == edge.health.as_str())
+            && self.matches_pair(&edge.source.name, &edge.destination.name)
     }
 
     pub(super) fn matches_pair(&self, source: &str, destination: &str) -> bool {

@@ -1,53 +1,67 @@
-//! The matrix of who may reach whom. It has room for only some services, so it also counts the sources that it omits.
+//! The matrix of who may reach whom. Its columns and its rows have separate pages, and it counts the sources that a
+//! page omits.
+
+use std::collections::BTreeSet;
 
 use carrack_client::{endpoints::EXPLAIN_INTENTION, intention::TrafficEdge};
 use serde_json::{Value, json};
 
 use super::{Row, UNNAMED, check_destinations, qualified, without_port};
-use crate::{api::Failure, visit::Visit};
+use crate::{api::Failure, views::paginate_by, visit::Visit};
 
-/// Maximum number of rows and of columns in the matrix.
-const MATRIX_SERVICES_MAX: usize = 12;
+/// The number of sources and of destinations on one page. Each cell costs one API request.
+const PAGE_SERVICES: usize = 12;
 
-/// Returns the first distinct names, sorted with the wildcards last, and whether there are more.
-fn first_names<'a>(names: impl Iterator<Item = &'a str>) -> (Vec<&'a str>, bool) {
-    let mut found = Vec::new();
-    let mut is_truncated = false;
+/// Returns the distinct names, sorted with those in `denied` first and the wildcards last.
+fn sorted_names<'a>(names: impl Iterator<Item = &'a str>, denied: &BTreeSet<&str>) -> Vec<&'a str> {
     // A wildcard for another trust domain is only in the list.
-    for name in names.filter(|name| !(name.contains(':') && name.contains('*'))) {
-        if !found.contains(&name) {
-            is_truncated = found.len() == MATRIX_SERVICES_MAX;
-            if is_truncated {
-                break;
-            }
-            found.push(name);
-        }
-    }
+    let distinct = BTreeSet::from_iter(names.filter(|name| !(name.contains(':') && name.contains('*'))));
 
-    found.sort_unstable_by_key(|name| (name.matches('*').count(), *name));
-    (found, is_truncated)
+    let mut names = Vec::from_iter(distinct);
+    names.sort_by_key(|name| (!denied.contains(name), name.matches('*').count()));
+    names
 }
 
-/// Returns whether the matrix can show every source and every destination.
+fn list_destinations<'a>(pairs: &[(&'a str, &'a str)], edges: &[TrafficEdge]) -> Vec<&'a str> {
+    let denied = edges.iter().filter(|edge| edge.denied > 0).map(|edge| &*edge.destination);
+    sorted_names(pairs.iter().map(|pair| pair.1), &denied.collect())
+}
+
+/// A large mesh is sparse, so most pages would be empty if they also had the sources of other destinations.
+fn list_sources<'a>(pairs: &[(&'a str, &'a str)], edges: &[TrafficEdge], destinations: &[&str]) -> Vec<&'a str> {
+    let related = pairs.iter().filter(|pair| destinations.contains(&pair.1));
+    let denied = edges.iter().filter(|edge| edge.denied > 0).map(|edge| &*edge.source);
+    sorted_names(related.map(|pair| pair.0), &denied.collect())
+}
+
+/// Returns whether one page can show every source and every destination.
 pub(super) fn has_room_for(visit: &Visit<'_>, pairs: &[(&str, &str)]) -> bool {
     let others = qualified(visit, visit.namespace(), "*");
-    let (_, has_more_sources) = first_names([&*others].into_iter().chain(pairs.iter().map(|pair| pair.0)));
-    let (_, has_more_destinations) = first_names(pairs.iter().map(|pair| pair.1));
-    !has_more_sources && !has_more_destinations
+    let sources = sorted_names(pairs.iter().map(|pair| pair.0).filter(|name| *name != others), &BTreeSet::new());
+    sources.len() <= PAGE_SERVICES && list_destinations(pairs, &[]).len() <= PAGE_SERVICES
 }
 
 /// The API decides every cell, so the matrix cannot disagree with `authorize`.
 pub(super) async fn build(
     visit: &Visit<'_>,
-    pairs: Vec<(&str, &str)>,
+    pairs: &[(&str, &str)],
     edges: &[TrafficEdge],
     all: &[Row],
 ) -> Result<Value, Failure> {
-    let others = qualified(visit, visit.namespace(), "*");
-    let (sources, has_more_sources) = first_names([&*others].into_iter().chain(pairs.iter().map(|pair| pair.0)));
-    let (destinations, has_more_destinations) = first_names(pairs.iter().map(|pair| pair.1));
+    let all_destinations = list_destinations(pairs, edges);
+    let (destinations, column_pages) = paginate_by(visit.field("columns"), PAGE_SERVICES, &all_destinations);
 
-    let readable = check_destinations(visit, "read", &destinations).await?;
+    let others = qualified(visit, visit.namespace(), "*");
+    let mut all_sources = list_sources(pairs, edges, destinations);
+    all_sources.retain(|name| *name != others);
+    let (sources, row_pages) = paginate_by(visit.field("rows"), PAGE_SERVICES, &all_sources);
+
+    // Every page has the row that stands for the sources without an intention.
+    let mut sources = sources.to_vec();
+    sources.push(&others);
+    sources.sort_by_key(|name| name.matches('*').count());
+
+    let readable = check_destinations(visit, "read", destinations).await?;
     let hides_destinations = readable.contains(&false);
     let destinations = Vec::from_iter(
         destinations.iter().zip(readable).filter_map(|(name, is_readable)| is_readable.then_some(*name)),
@@ -77,10 +91,10 @@ pub(super) async fn build(
         }
         rows.push(json!({ "source": source, "cells": cells }));
     }
-    let is_truncated = has_more_sources || has_more_destinations;
+
     Ok(json!({
-        "destinations": destinations, "rows": rows, "omitted": omitted, "is_truncated": is_truncated,
-        "hides_destinations": hides_destinations,
+        "destinations": destinations, "rows": rows, "omitted": omitted, "hides_destinations": hides_destinations,
+        "row_pages": row_pages, "column_pages": column_pages,
     }))
 }
 

@@ -8,19 +8,21 @@ use carrack_client::{
     catalog::InstanceSummary,
     endpoints::{LIST_LEAVES, LIST_SERVICE_INSTANCES, LIST_SERVICE_NAMES},
     intention::TrafficEdge,
+    live_traffic::{LiveEdge, LiveTraffic},
 };
 use serde_json::{Value, json};
 
 use super::{
     Scope, display_name, full_name,
     peers::{self, Direction},
+    topology::Side,
 };
 use crate::{
     api::{Failure, permission},
     views::{
         PAGE_ROWS,
-        intentions::{qualified, traffic},
-        paginate,
+        intentions::{qualified, traffic, without_port},
+        live_traffic, paginate,
     },
     visit::Visit,
 };
@@ -30,6 +32,7 @@ const PREVIEW_ROWS: usize = 10;
 
 #[derive(Clone, Copy)]
 enum Section {
+    Topology,
     Names,
     Denials,
     Peers(Direction),
@@ -37,7 +40,8 @@ enum Section {
     Certificates,
 }
 
-const SECTIONS: [(&str, Section); 6] = [
+const SECTIONS: [(&str, Section); 7] = [
+    ("topology", Section::Topology),
     ("names", Section::Names),
     ("denials", Section::Denials),
     ("callers", Section::Peers(Direction::Inbound)),
@@ -55,6 +59,8 @@ struct ServicePage<'a> {
     scope: Scope<'a>,
     /// The traffic from and to the service, or `None` if the user may not read it.
     edges: Result<Option<Vec<TrafficEdge>>, Failure>,
+    /// The same for the last 15 minutes, with the worst pair first.
+    live: Result<Option<LiveTraffic>, Failure>,
     is_preview: bool,
 }
 
@@ -96,7 +102,13 @@ impl<'a> ServicePage<'a> {
             edges.retain(|edge| edge.source == name || edge.destination == name);
         }
 
-        Ok(Self { visit, service, scope, edges, is_preview })
+        let live = live_traffic::read(visit, scope, Some(service)).await;
+        Ok(Self { visit, service, scope, edges, live, is_preview })
+    }
+
+    /// The topology reports why the live traffic is missing, so the other sections can do without it.
+    fn live_edges(&self) -> &[LiveEdge] {
+        if let Ok(Some(traffic)) = &self.live { &traffic.edges } else { &[] }
     }
 
     async fn is_permitted(&self, resource: &str, access: &str) -> Result<bool, Failure> {
@@ -116,12 +128,36 @@ impl<'a> ServicePage<'a> {
 
     async fn read(&self, section: Section) -> SectionResult {
         match section {
+            Section::Topology => self.read_topology().await,
             Section::Names => self.read_names().await,
             Section::Denials => self.read_denials().await,
             Section::Peers(direction) => self.read_peers(direction).await,
             Section::Instances => self.read_instances().await,
             Section::Certificates => self.read_certificates().await,
         }
+    }
+
+    async fn read_topology(&self) -> SectionResult {
+        let may_read_intentions = self.is_permitted("intention", "read").await?;
+        let mut values = match &self.live {
+            Ok(Some(traffic)) => json!({ "gaps": traffic.gaps, "window_seconds": traffic.window_seconds }),
+            Ok(None) if may_read_intentions => json!({ "is_traffic_hidden": true }),
+            Ok(None) => return Ok(None),
+            Err(failure) => json!({ "gaps": [failure.message] }),
+        };
+
+        for (name, direction) in [("callers", Direction::Inbound), ("upstreams", Direction::Outbound)] {
+            let peers = if may_read_intentions {
+                peers::find(self.visit, self.service, direction, &[]).await?
+            } else {
+                Vec::new()
+            };
+            let side = Side { visit: self.visit, service: self.service, direction };
+            values[name] = side.describe(self.live_edges(), &peers, self.is_preview).await?;
+        }
+
+        values["may_read_intentions"] = json!(may_read_intentions);
+        Ok(Some(values))
     }
 
     async fn read_names(&self) -> SectionResult {
@@ -132,7 +168,7 @@ impl<'a> ServicePage<'a> {
     }
 
     async fn read_denials(&self) -> SectionResult {
-        let edges = self.edges.as_ref().map_err(|failure| Failure::new(failure.status, &failure.message))?;
+        let edges = self.edges.as_ref().map_err(Failure::clone)?;
         let Some(edges) = edges else { return Ok(None) };
 
         let denials = traffic::denials(edges);
@@ -150,7 +186,16 @@ impl<'a> ServicePage<'a> {
         let found = peers::find(self.visit, self.service, direction, edges.unwrap_or_default()).await?;
 
         let (shown, pages) = self.select_rows(&found);
-        let rows = peers::decide(self.visit, self.service, direction, shown).await?;
+        let mut rows = peers::decide(self.visit, self.service, direction, shown).await?;
+
+        // A pair that the intentions allow can still be failing. The traffic is not reported by port.
+        let own_name = display_name(self.visit, self.service);
+        for (row, (name, _)) in rows.iter_mut().zip(shown) {
+            let [source, destination] = direction.orient([own_name.as_str(), name.as_str()]);
+            let worst = live_traffic::of_pair(self.live_edges(), source, without_port(destination)).next();
+            row["health"] = json!(worst.map(|edge| edge.health));
+        }
+
         Ok(Some(json!({ "rows": rows, "pages": pages, "has_traffic": edges.is_some() })))
     }
 

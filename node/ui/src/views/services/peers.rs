@@ -25,7 +25,7 @@ pub(super) enum Direction {
 
 impl Direction {
     /// Converts `[service, peer]` to `[source, destination]`, or the reverse.
-    fn orient<T>(self, [first, second]: [T; 2]) -> [T; 2] {
+    pub(super) fn orient<T>(self, [first, second]: [T; 2]) -> [T; 2] {
         match self {
             Self::Inbound => [second, first],
             Self::Outbound => [first, second],
@@ -48,8 +48,20 @@ pub(super) struct Peer {
 
 impl Peer {
     fn may_be_allowed(&self) -> bool {
-        self.allowed_now == Some(true)
-            || self.intention.as_ref().is_some_and(|intention| intention.action.as_deref() != Some("deny"))
+        self.allowed_now == Some(true) || self.has_allowing_intention()
+    }
+
+    /// HTTP rules count as allowing. Another intention may still override this one.
+    pub(super) fn has_allowing_intention(&self) -> bool {
+        self.intention.as_ref().is_some_and(|intention| intention.action.as_deref() != Some("deny"))
+    }
+
+    /// Returns the service's name, with the port that this peer's intention names.
+    pub(super) fn own_end(&self, service: &str) -> String {
+        match &self.port {
+            Some(port) => format!("{service}:{port}"),
+            None => service.into(),
+        }
     }
 }
 
@@ -107,10 +119,9 @@ pub(super) async fn decide(
     peers: &[(String, Peer)],
 ) -> Result<Vec<Value>, Failure> {
     let own_name = display_name(visit, service);
-    let pairs = Vec::from_iter(peers.iter().map(|(name, peer)| {
-        let own = peer.port.as_ref().map_or_else(|| own_name.clone(), |port| format!("{own_name}:{port}"));
-        direction.orient([own, name.replace('*', UNNAMED)])
-    }));
+    let pairs = Vec::from_iter(
+        peers.iter().map(|(name, peer)| direction.orient([peer.own_end(&own_name), name.replace('*', UNNAMED)])),
+    );
     let destinations = Vec::from_iter(pairs.iter().map(|[_, destination]| &**destination));
     let readable = check_destinations(visit, "read", &destinations).await?;
 
