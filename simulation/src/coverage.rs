@@ -287,6 +287,8 @@ coverage_points! {
     AddressesWithdrawn = "proxies dropped the addresses of a removed agent",
     /// A server refused a pod agent's `LogIn` or `LogInPod`.
     PodAgentLoginRefused = "a pod agent was refused another identity",
+    /// The live traffic had a pod's own pair, which arrived in one report with a forged one.
+    PodTrafficShown = "a pod's own traffic was shown",
     /// A pod agent removed itself while the API server still reported its pod as running.
     PodAgentLeft = "a pod agent left on SIGTERM",
     /// The leader removed a pod agent that had not left.

@@ -7,3 +7,4 @@ pub(crate) mod pod_agent_is_restricted;
 pub(crate) mod pod_health_follows_kubernetes;
 pub(crate) mod pod_model;
 pub(crate) mod running_pod_is_kept;
+pub(crate) mod traffic_is_reported_by_its_service;

@@ -1,19 +1,25 @@
 //! The containers of a pod with its own agent: an application, a proxy that registers it, and a program that uses the agent's key
-//! to request other identities.
+//! to request other identities and to report their traffic.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
 use carrack_agent::server_connection::ServerLink;
 use carrack_authority::spiffe::Name;
-use carrack_base::{config::agent::SocketSettings, network::relay::RelayNetwork};
-use carrack_proto::agent::{Caller, PodCaller, agents_client::AgentsClient};
+use carrack_base::{config::agent::SocketSettings, live_traffic::REPORT_INTERVAL, network::relay::RelayNetwork};
+use carrack_proto::{
+    agent::{Caller, PodCaller, Traffic, agents_client::AgentsClient},
+    convert::mesh::encode,
+    traffic::{Counts, Pair, Sample, Samples},
+};
 use carrack_proxy::{FollowPod, HttpOptions, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
 use carrack_startup::Agent;
 use tokio::time::{sleep, timeout};
 
 use super::{POLL_INTERVAL, RESPONSE_TIMEOUT};
 use crate::{
-    invariants::pod_agents::{outage_removes_no_pod, pod_agent_is_restricted},
+    invariants::pod_agents::{
+        outage_removes_no_pod, pod_agent_is_restricted, traffic_is_reported_by_its_service::FORGED_SERVICE,
+    },
     trace::Kind,
     world::{
         agent::{AgentHost, SOCKET},
@@ -52,6 +58,7 @@ pub(crate) async fn run(shared: &RunContext, pod: InjectedPod, agent: &Agent) {
         () = run_proxy(shared, &host) => {}
         () = outage_removes_no_pod::monitor(shared, pod, &agent.api_state().registry) => {}
         () = request_other_identities(shared, pod, &agent.api_state().link) => {}
+        () = report_forged_traffic(shared, pod, &agent.api_state().link) => {}
     }
 
     agent.stop().await;
@@ -114,5 +121,24 @@ async fn request_other_identities(shared: &RunContext, pod: InjectedPod, link: &
         }
 
         sleep(LOGIN_INTERVAL).await;
+    }
+}
+
+/// Reports traffic for the pod's own service, and for one that it does not have.
+async fn report_forged_traffic(shared: &RunContext, pod: InjectedPod, link: &ServerLink) {
+    let samples = [pod.name(), FORGED_SERVICE.into()].map(|service| Sample {
+        pair: Some(Pair { service, ..Pair::default() }),
+        counts: Some(Counts { connections: 1, ..Counts::default() }),
+        ..Sample::default()
+    });
+    let report = Traffic { samples: encode(&Samples { samples: samples.into() }), ..Traffic::default() };
+
+    loop {
+        sleep(REPORT_INTERVAL).await;
+
+        if let Some(mut client) = link.channel(RESPONSE_TIMEOUT).await.map(AgentsClient::new) {
+            let response = timeout(RESPONSE_TIMEOUT, client.report(report.clone())).await;
+            shared.count_operation("traffic report of a pod", matches!(response, Ok(Ok(_))));
+        }
     }
 }

@@ -13,7 +13,7 @@ use super::{Outcome, POLL_INTERVAL, STEP_TIMEOUT, ScriptedOperator};
 use crate::{
     coverage::CoveragePoint,
     invariants::{
-        pod_agents::{ended_pod_leaves_nothing, pod_model::PodRecords},
+        pod_agents::{ended_pod_leaves_nothing, pod_model::PodRecords, traffic_is_reported_by_its_service},
         waits::status_clears::{self, WAIT_PROBLEMS},
     },
     world::{
@@ -55,9 +55,14 @@ impl ScriptedOperator {
         self.wait("liveness", check_running_pods).await?;
 
         if self.shared.scenario.seed.is_multiple_of(2) {
-            return self.change_pod_health().await;
+            self.change_pod_health().await?;
+        } else {
+            self.end_pods().await?;
         }
-        self.end_pods().await
+
+        let traffic = self.request(PRIMARY, "GET", "/v1/carrack/edges/live", None).await?;
+        traffic_is_reported_by_its_service::check(&self.shared, &traffic);
+        Ok(())
     }
 
     async fn end_pods(&mut self) -> Outcome {
