@@ -160,7 +160,8 @@ impl Mesh {
         let mut samples = Vec::new();
         let mut flows = Vec::new();
         for distance in 1..=NEIGHBORS {
-            let (caller, upstream) = (self.id(number + self.services - distance)?, self.id(number + distance)?);
+            let caller = self.id(number + self.services - distance)?;
+            let upstream = self.id(number + distance)?;
 
             for (role, peer) in [(Role::Destination, &caller), (Role::Source, &upstream)] {
                 let pair = Pair { service: self.service(number)?, role, peer: Peer::from(peer) };
@@ -171,7 +172,8 @@ impl Mesh {
                 });
             }
 
-            let (destination, decider) = (self.service(number)?, "Default intention policy".into());
+            let destination = self.service(number)?;
+            let decider = "Default intention policy".into();
             flows.push(TrafficObservation {
                 source: caller,
                 destination,
@@ -193,7 +195,8 @@ fn start_reporting(agents: &[Channel], reports: &[Traffic]) -> JoinSet<anyhow::R
 
     for (number, channel) in agents.iter().enumerate() {
         let first_at = started + REPORT_INTERVAL.mul_f64(number as f64 / agents.len() as f64);
-        let (mut client, report) = (AgentsClient::new(channel.clone()), reports[number % reports.len()].clone());
+        let mut client = AgentsClient::new(channel.clone());
+        let report = reports[number % reports.len()].clone();
 
         let send_reports = async move {
             let mut ticks = interval_at(first_at, REPORT_INTERVAL);

@@ -1,5 +1,5 @@
 //! Collects the live traffic of this host and the state of its proxies. The counts go to a server with the next traffic
-//! report. The state and the current failures go on the agent's stream, so a new server receives them again.
+//! report. The state and the current failures are sent on the agent's stream, so a new server receives them again.
 
 mod pairs;
 mod proxies;
@@ -26,7 +26,9 @@ use self::{pairs::Pairs, proxies::Proxies};
 pub struct Activity {
     pub counts: Counts,
     pub last_failure: Option<Failure>,
+    /// The last success after that failure, and whether there was one before it.
     pub last_success: Option<Instant>,
+    pub has_earlier_success: bool,
 }
 
 #[derive(Default)]

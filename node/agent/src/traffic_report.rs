@@ -25,6 +25,8 @@ const REPORT_BYTES_MAX: usize = 60 << 10;
 const SAMPLES_BYTES_TARGET: usize = 16 << 10;
 /// The size of one flow in a report, without its strings.
 const FLOW_BYTES: usize = 40;
+/// A report that is later than this has a gap instead of its counts.
+const LATENESS_MAX: Duration = Duration::from_secs(4);
 /// Timeout for a server to accept a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry delay for servers of an older release, which accept reports only after an upgrade.
@@ -48,10 +50,16 @@ pub async fn report(link: &ServerLink, traffic: &Traffic, live: &LiveTraffic) {
         sleep_until(reported_at + REPORT_INTERVAL).await;
         let started_at = std::mem::replace(&mut reported_at, Instant::now());
 
+        // After a slow call or a suspension, the counts cover more than the servers expect.
+        let period = reported_at - started_at;
+        if period > REPORT_INTERVAL + LATENESS_MAX {
+            live.record_gap(live.take_counts().into_iter(), period);
+        }
+
         let mut counts = Vec::from_iter(live.take_counts());
         if let Err(status) = send_reports(link, traffic, &mut counts).await {
             log::debug!(reason = failure_reason(&status), "cannot send the traffic report; retrying later");
-            live.record_gap(counts.into_iter(), reported_at - started_at);
+            live.record_gap(counts.into_iter(), period);
 
             if status.code() == Code::Unimplemented {
                 sleep(UNSUPPORTED_RETRY_DELAY).await;

@@ -115,7 +115,8 @@ impl Failure {
     }
 
     pub fn to_wire(&self) -> wire::Failure {
-        let (cause, port) = (self.cause.into(), self.port.into());
+        let cause = self.cause.into();
+        let port = self.port.into();
         wire::Failure { cause, detail: self.detail.clone(), port, age_ms: age_ms(self.at) }
     }
 

@@ -19,9 +19,9 @@ pub struct Diagnosis {
     pub cause: Option<Finding>,
     /// All six steps, in the order of a connection.
     pub steps: Vec<DiagnosisStep>,
-    /// What the source's datacenter needs to know about the destination. Only a response to `source-dc` has it.
+    /// The facts that the check of the other side needs. Only a response for one `side` has them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub destination_summary: Option<SideSummary>,
+    pub summary: Option<SideSummary>,
 }
 
 /// The facts about one side of a connection on which the checks of the other side depend.
@@ -40,6 +40,8 @@ pub struct SideSummary {
     pub has_failures: bool,
     /// Whether all of its agents are disconnected from the servers.
     pub is_disconnected: bool,
+    /// Whether it is a source whose upstream lists fixed addresses.
+    pub has_fixed_addresses: bool,
 }
 
 /// One step of a connection.
@@ -71,7 +73,7 @@ impl Step {
     pub const ALL: [Self; 6] =
         [Self::Identity, Self::Trust, Self::Discovery, Self::Route, Self::Authorization, Self::Observation];
 
-    /// Returns the name for people.
+    /// Returns the human-readable name.
     pub const fn title(self) -> &'static str {
         match self {
             Self::Identity => "Identity",
@@ -120,7 +122,7 @@ pub struct Finding {
     pub code: String,
     /// A description that names the instance, pod or host. It can quote a health check or a proxy.
     pub message: String,
-    /// What to do about it. Omitted if there is nothing to do.
+    /// The next step. Omitted if there is nothing to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advice: Option<String>,
     /// The shell command for that advice. Omitted if there is none.

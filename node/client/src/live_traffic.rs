@@ -28,7 +28,7 @@ pub struct LiveEdge {
     /// Whether the connections use mTLS.
     #[serde(rename = "MTLS")]
     pub uses_mtls: bool,
-    /// What the figures count: `requests` on a port that is declared as HTTP, or else `connections`.
+    /// The unit of the figures: `requests` on a port that is declared as HTTP, or else `connections`.
     pub unit: String,
     /// The state of the pair during the window.
     pub health: EdgeHealth,

@@ -30,7 +30,9 @@ pub(crate) struct PeerTraffic(Arc<Mutex<Unreported>>);
 struct Unreported {
     counts: Counts,
     last_failure: Option<Failure>,
+    /// The last success after that failure, and whether there was one before it.
     last_success: Option<Instant>,
+    has_earlier_success: bool,
     open: u32,
     /// The number of open connections that the agent has received.
     reported_open: u32,
@@ -100,8 +102,12 @@ impl PeerTraffic {
 
     /// Counts a connection that was not established.
     pub(crate) fn refuse(&self, cause: Cause, detail: &str, port: Option<u16>) {
+        self.refuse_with(Failure::new(cause, detail, port));
+    }
+
+    pub(crate) fn refuse_with(&self, failure: Failure) {
         self.0.lock().counts.add(&Counts::for_attempt(false));
-        self.fail(Failure::new(cause, detail, port));
+        self.fail(failure);
     }
 
     pub(crate) fn count_request(&self, latency: Option<Duration>) {
@@ -115,6 +121,7 @@ impl PeerTraffic {
         let mut unreported = self.0.lock();
         unreported.counts.add_failure(failure.cause);
         unreported.last_failure = Some(failure);
+        unreported.has_earlier_success |= unreported.last_success.take().is_some();
     }
 
     /// Records that the pair works, which ends its last failure.
@@ -138,6 +145,7 @@ impl Unreported {
             counts: Some(counts.to_wire()),
             last_failure: self.last_failure.take().as_ref().map(Failure::to_wire),
             success_age_ms: self.last_success.take().map(age_ms),
+            has_earlier_success: std::mem::take(&mut self.has_earlier_success),
         })
     }
 }

@@ -30,7 +30,8 @@ use crate::{
     CONNECTIONS_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget,
     accept::{ConnectionTracker, serve_connections},
     agent::{AgentClient, ProxyIdentity, SharedAgent},
-    endpoints::failure_cause,
+    discovery::NoQuery,
+    endpoints::{failure_cause, is_caused_by},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
     relay::Relay,
@@ -114,7 +115,8 @@ impl Outbound {
         let UpstreamConnection { stream: service, peer, datacenter } = match connected {
             Ok(connected) => connected,
             Err(error) => {
-                preferred().refuse(failure_cause(&error), &error.to_string(), None);
+                let cause = if is_caused_by::<NoQuery>(&error) { Cause::NoInstance } else { failure_cause(&error) };
+                preferred().refuse(cause, &error.to_string(), None);
                 metrics.count(Direction::Out, name, Outcome::Refused);
                 if self.repeat_limiter.as_ref().is_none_or(|limiter| limiter.admit(error.to_string())) {
                     log::warn!(service = name, %error, "cannot connect to an upstream service");

@@ -19,7 +19,10 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Issue certificates", &["leaf", "sign", "service", "acme", "jwt"]),
     ("Manage the CA and trust", &["ca", "bundle", "federation"]),
     ("Control access", &["acl", "namespace", "login", "logout"]),
-    ("Connect services", &["intention", "edges", "mtls", "proxy", "gateway", "envoy", "inject", "redirect"]),
+    (
+        "Connect services",
+        &["intention", "diagnose", "edges", "mtls", "proxy", "gateway", "envoy", "inject", "redirect"],
+    ),
     ("Maintain and audit", &["snapshot", "upgrade", "clock", "import", "audit", "issuance"]),
     ("Other", &["version", "completion", "man-pages"]),
 ];

@@ -61,6 +61,8 @@ fn request(route: &Route) -> Option<(String, String)> {
         ("POST", "/v1/query") => (path, json!({ "Name": "web", "Service": { "Service": "web" } }).to_string()),
         // The permission depends on the stored query, so the module `queries` tests it.
         (_, "/v1/query/{id}" | "/v1/query/{id}/execute" | "/v1/query/{id}/explain") => return None,
+        // A namespace administrator may read a part of it, which `mesh::diagnosis::permissions` tests.
+        (_, "/v1/carrack/edges/live") => return None,
         // The first route hides whether the intention exists. The second verifies the CSR before the permission.
         (_, "/v1/connect/intentions/{id}" | "/v1/carrack/sign") => return None,
         // An authorized caller gets a JSON syntax error.

@@ -56,7 +56,9 @@ async fn every_route_rejects_a_caller_without_its_permission() {
                 let refusal = anonymous.sentence();
                 assert!(refusal.starts_with("Permission denied: anonymous token"), "{context}: {refusal}");
                 assert!(unknown.sentence().starts_with("ACL not found"), "{context}");
-                let is_refused = permission != RoutePermission::AnyToken || LOGOUT_ROUTES.contains(&route.path);
+                let is_refused = permission != RoutePermission::AnyToken
+                    || LOGOUT_ROUTES.contains(&route.path)
+                    || route.path == "/v1/carrack/edges/live";
                 assert_eq!(weak.status.as_u16() == 403, is_refused, "{context}: {}", weak.text);
             }
         }

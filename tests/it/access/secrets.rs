@@ -353,6 +353,7 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
         let path = path.replace("{id}", "00000000-0000-0000-0000-000000000001");
         let path = match path.rsplit('/').next() {
             Some("match") => format!("{path}?by=destination&name=db"),
+            Some("diagnose") => format!("{path}?source=web&destination=db"),
             Some("people") => format!("{path}?name=alice"),
             Some("health") => format!("{path}?standbyok=true"),
             Some("revocation") => format!("{path}?serial={}", "01".repeat(20)),

@@ -84,7 +84,8 @@ fn wait_until_calls_fail(caller: &Caller) {
     wait::until("a connection to fail", || wait::holds(caller.call().is_err(), || "it succeeded".into()));
 }
 
-/// An HTTP server behind a registered proxy of `web`. It responds to `/STATUS` with that status.
+/// An HTTP server behind a registered proxy of `web`. It responds to `/STATUS` with that status, to `/cut` with a part
+/// of a body, and never to `/hang`.
 struct HttpInstance {
     _proxy: Proxy,
     port: u16,
@@ -94,7 +95,14 @@ impl HttpInstance {
     fn start(host: &Host, is_declared: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a loopback port");
         let address = listener.local_addr().expect("the listener has no address");
-        thread::spawn(move || listener.incoming().flatten().for_each(|stream| respond(&stream)));
+        thread::spawn(move || {
+            let mut unanswered = Vec::new();
+            for stream in listener.incoming().flatten() {
+                if !respond(&stream) {
+                    unanswered.push(stream);
+                }
+            }
+        });
 
         let declaration = if is_declared { format!("--http-port {}", address.port()) } else { String::new() };
         let flags = format!("--listen {} --to {address} --register {declaration}", free_address());
@@ -102,13 +110,20 @@ impl HttpInstance {
     }
 }
 
-fn respond(mut stream: &TcpStream) {
+/// Returns whether the connection can be closed.
+fn respond(mut stream: &TcpStream) -> bool {
     let lines = BufReader::new(stream).lines().map_while(Result::ok);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
-    let Some(status) = head.first().and_then(|line| line.split(' ').nth(1)?.strip_prefix('/')) else { return };
+    let (status, length) = match head.first().and_then(|line| line.split(' ').nth(1)?.strip_prefix('/')) {
+        None => return true,
+        Some("hang") => return false,
+        Some("cut") => ("200", 100),
+        Some(status) => (status, 0),
+    };
 
     // The client reports a missing response.
-    let _ = write!(stream, "HTTP/1.1 {status} Status\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+    let _ = write!(stream, "HTTP/1.1 {status} Status\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n");
+    true
 }
 
 /// Returns the status of the response, or `None` if the connection fails.

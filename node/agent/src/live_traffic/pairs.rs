@@ -9,7 +9,6 @@ use carrack_base::{
     log,
     log_limiter::LogLimiter,
 };
-use tokio::time::Instant;
 
 use super::Activity;
 
@@ -102,23 +101,18 @@ impl Pairs {
 }
 
 impl Entry {
-    fn record(&mut self, Activity { counts, last_failure, last_success }: Activity) {
+    fn record(&mut self, Activity { counts, last_failure, last_success, has_earlier_success }: Activity) {
         self.counts.add(&counts);
-
-        // One update can contain a success on either side of its failure.
-        let earlier_success = last_success.filter(|time| last_failure.as_ref().is_some_and(|new| *time < new.at));
-        self.record_success(earlier_success);
 
         if let Some(failure) = last_failure {
             let previous = self.failure.as_ref().filter(|last| last.failure.at.elapsed() < RELAPSE_PERIOD);
-            let is_intermittent = previous.is_some_and(|last| last.has_recovered);
-            self.failure = Some(LastFailure { failure, has_recovered: false, is_intermittent });
+            let is_intermittent = previous.is_some_and(|last| last.has_recovered || has_earlier_success);
+            self.failure = Some(LastFailure { failure, has_recovered: last_success.is_some(), is_intermittent });
+            return;
         }
-        self.record_success(last_success);
-    }
 
-    fn record_success(&mut self, time: Option<Instant>) {
-        if let (Some(last), Some(time)) = (&mut self.failure, time) {
+        // A proxy's success can arrive after a later denial that the agent has recorded itself.
+        if let (Some(last), Some(time)) = (&mut self.failure, last_success) {
             last.has_recovered |= time > last.failure.at;
         }
     }

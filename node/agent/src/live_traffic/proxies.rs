@@ -38,7 +38,7 @@ pub(super) struct Proxies {
     /// The services whose last proxy has exited.
     exited: BTreeSet<Name>,
     limit: FairCounter<Name>,
-    /// Counts the changes, so that a stream can tell whether it has sent the latest one.
+    /// Counts the changes, so that a stream can check whether it has sent the latest one.
     pub(super) version: u64,
 }
 
@@ -156,7 +156,8 @@ impl ProxyRegistration {
 
         let last_failure = sample.last_failure.as_ref().map(Failure::from_wire);
         let last_success = sample.success_age_ms.map(time_of_age);
-        self.traffic.record(pair, Activity { counts, last_failure, last_success });
+        let has_earlier_success = sample.has_earlier_success;
+        self.traffic.record(pair, Activity { counts, last_failure, last_success, has_earlier_success });
     }
 }
 

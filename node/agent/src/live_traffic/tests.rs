@@ -1,3 +1,5 @@
+//! The failures, counts and reports of the live traffic, with a paused clock.
+
 use carrack_base::live_traffic::{Cause, Peer, Role};
 use carrack_proto::traffic::{ProxyStatus, Sample};
 use tokio::time::{advance, timeout};
@@ -14,8 +16,12 @@ async fn attempt(traffic: &LiveTraffic, succeeds: bool) {
     advance(SECOND).await;
 
     let last_failure = (!succeeds).then(|| Failure::new(Cause::ServerError, "status 500", None));
-    let activity =
-        Activity { counts: Counts::for_attempt(true), last_failure, last_success: succeeds.then(Instant::now) };
+    let activity = Activity {
+        counts: Counts::for_attempt(true),
+        last_failure,
+        last_success: succeeds.then(Instant::now),
+        has_earlier_success: false,
+    };
     traffic.record(pair("web"), activity);
 }
 

@@ -543,7 +543,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&LIST_SERVICE_INSTANCES, AnyToken, catalog::summaries::list_instances).reads_catalog(&[]),
         route(&LIST_EDGES, OperatorOrAdministrator, traffic::list).scoped().lists(traffic::ROWS),
         route(&READ_LIVE_TRAFFIC, AnyToken, traffic::read_live).scoped().needs(&["operator:read"]),
-        route(&DIAGNOSE_CONNECTION, AnyToken, diagnosis::diagnose).scoped(),
+        route(&DIAGNOSE_CONNECTION, AnyToken, diagnosis::diagnose).scoped().primary_fallback(),
         route(&LIST_MTLS_STATUSES, OperatorRead, mtls::list),
         route(&READ_ISSUANCE_LOG, OperatorRead, issuance_log::read),
         route(&LIST_AUDIT_SERVERS, AuditRead, audit::servers).any_namespace(),

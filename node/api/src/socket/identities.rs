@@ -186,7 +186,10 @@ impl Identities {
         let (secret, permissions) = self.callers.permissions(caller).await?;
 
         let mut services = authorized_services(&permissions);
-        if let Some(only) = only.filter(|only| services.contains(only)) {
+        if let Some(only) = only
+            && permissions.authorizer.services().contains(only)
+            && permissions.authorizer.service_write(only)
+        {
             services = vec![only.clone()];
         }
 

@@ -84,7 +84,8 @@ impl Counts {
     /// Estimates a quantile in milliseconds, by interpolating within its bucket.
     pub fn latency_ms(&self, quantile: f64) -> Option<f64> {
         let rank = quantile * self.latencies.iter().copied().map(f64::from).sum::<f64>();
-        let (mut below, mut lower_bound) = (0.0, 0.0);
+        let mut below = 0.0;
+        let mut lower_bound = 0.0;
 
         for (count, upper_bound) in self.latencies.map(f64::from).into_iter().zip(LATENCY_BOUNDS_US.map(f64::from)) {
             if count > 0.0 && below + count >= rank {
@@ -99,13 +100,15 @@ impl Counts {
 
     pub fn to_wire(&self) -> wire::Counts {
         let Self { connections, requests, unobserved, open, gap_seconds, failures, latencies } = *self;
-        let (failures, latencies) = (without_trailing_zeros(&failures), without_trailing_zeros(&latencies));
+        let failures = without_trailing_zeros(&failures);
+        let latencies = without_trailing_zeros(&latencies);
         wire::Counts { connections, requests, unobserved, open, gap_seconds, failures, latencies }
     }
 
     pub fn from_wire(counts: &wire::Counts) -> Self {
         let wire::Counts { connections, requests, unobserved, open, gap_seconds, .. } = *counts;
-        let (failures, latencies) = (padded(&counts.failures), padded(&counts.latencies));
+        let failures = padded(&counts.failures);
+        let latencies = padded(&counts.latencies);
         Self { connections, requests, unobserved, open, gap_seconds, failures, latencies }
     }
 }

@@ -90,10 +90,8 @@ endpoints! {
         METHOD,
         HEADER,
         text("destination-dc", "The destination's datacenter. The default is the one in the source's upstream."),
-        text("source-dc", "Checks only the destination, for a source in this other datacenter. Servers send it."),
-        text("source-root", "With `source-dc`, the ID of a root of the source's certificates. It can be repeated."),
-        text("source-issuer", "With `source-dc`, the ID of an issuer of those certificates. It can be repeated."),
-        number("source-change-age", "With `source-dc`, the source's `ChangeAgeMs`."),
+        text("side", "Checks only the `source` or the `destination`. Servers send it to another datacenter."),
+        text("other-side", "With `side`, the `Summary` of the other side, as JSON."),
     ];
     /// Lists the traffic that strict mode would refuse in each Kubernetes namespace with transparent pods, and the
     /// commands that allow it.

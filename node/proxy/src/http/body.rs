@@ -98,6 +98,8 @@ impl Body for ResponseBody {
 
         if let Some(record) = record {
             record_end_of_call(record, frame.as_ref());
+        } else if let Some(Err(Abort::Application(_))) = &frame {
+            request.session.record_server_error("the response ended before its body was complete");
         }
         Poll::Ready(frame)
     }

@@ -23,7 +23,7 @@ use super::{
     body::{RequestBody, ResponseBody, ResponseSource},
     head::Head,
     rejection::{GRPC_STATUS, Rejection},
-    session::{Half, OpenRequest, Session},
+    session::{Half, OpenRequest, ResponseWait, Session},
 };
 use crate::metrics::{RequestLabels, RequestOutcome};
 
@@ -106,6 +106,26 @@ impl RequestRecord {
         self.labels.grpc_status.get_or_insert(code as u8);
     }
 
+    fn count_live(&self) {
+        let traffic = &self.session.traffic;
+        if self.session.end_wait_for_response() == ResponseWait::CountedAsFailed {
+            return;
+        }
+
+        match self.failure() {
+            // The servers add refused connections to the requests, and this cause is one of those.
+            Some(failure) if failure.cause == Cause::Undecided => traffic.refuse_with(failure),
+            Some(failure) => {
+                traffic.count_request(self.latency);
+                traffic.fail(failure);
+            }
+            None => {
+                traffic.count_request(self.latency);
+                traffic.succeed();
+            }
+        }
+    }
+
     /// Returns `None` if the request has succeeded. A client's mistake, such as status 404, counts as a success.
     fn failure(&self) -> Option<live_traffic::Failure> {
         let RequestLabels { outcome, status, grpc_status, port, .. } = self.labels;
@@ -135,12 +155,7 @@ impl Drop for RequestRecord {
         }
         self.session.port.metrics.requests.count(&self.labels);
 
-        let traffic = &self.session.traffic;
-        traffic.count_request(self.latency);
-        match self.failure() {
-            Some(failure) => traffic.fail(failure),
-            None => traffic.succeed(),
-        }
+        self.count_live();
     }
 }
 
@@ -217,7 +232,8 @@ impl Exchange {
         self.request.session.log_rejection(kind, method, uri, rejection);
 
         // The query may contain secrets.
-        let (method, path) = (Redacted::new(method.as_str()), Redacted::new(uri.path()));
+        let method = Redacted::new(method.as_str());
+        let path = Redacted::new(uri.path());
         self.record.rejection = Some(format!("{method} {path}: {rejection}"));
 
         let labels = &mut self.record.labels;

@@ -159,6 +159,8 @@ impl Connections {
 
         // A pipelined request must reach the application first.
         if session.client.poll_end_of_stream(context)?.is_ready() && !session.client.has_unread_data() {
+            session.record_client_closed();
+
             // If the application has closed its connection, the response reports that.
             self.is_half_closed = Pin::new(&mut session.application.clone()).poll_shutdown(context).is_ready();
         }

@@ -13,7 +13,7 @@ use std::{
 
 use carrack_authority::{access::intention::RequestRules, text::redacted::Redacted};
 use carrack_base::{
-    live_traffic::{Peer, Role},
+    live_traffic::{self, Cause, Peer, Role},
     log,
     log_limiter::LogLimiter,
     network::relay::{BoxedRelayStream, RelayStream, TransportState},
@@ -41,6 +41,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a draining proxy keeps an idle connection. A busy client gets `Connection: close` instead, which cannot
 /// collide with its next request.
 const DRAINING_IDLE_MAX: Duration = Duration::from_secs(1);
+/// Some clients close their stream after each request, and still wait for the response.
+const HALF_CLOSED_WAIT_MAX: Duration = Duration::from_secs(2);
 const DRAINING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Session {
@@ -70,6 +72,17 @@ struct State {
     failure: Option<Failure>,
     /// Stays set after `failure` has been taken.
     has_failed: bool,
+    response_wait: ResponseWait,
+}
+
+/// The state of the HTTP/1 request that waits for its response headers. A client that gives up only closes its stream,
+/// which does not end the request, so an application that hangs would otherwise never count as failing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ResponseWait {
+    None,
+    Waiting,
+    ClientClosedAt(Instant),
+    CountedAsFailed,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -173,6 +186,7 @@ impl Session {
             protocol: Protocol::Http1,
             failure: None,
             has_failed: false,
+            response_wait: ResponseWait::None,
         };
         Ok(Self {
             port,
@@ -254,6 +268,7 @@ impl Session {
     pub(super) fn open_request(self: &Arc<Self>) -> Arc<OpenRequest> {
         let mut state = self.state.lock();
         state.requests_started += 1;
+        state.response_wait = ResponseWait::Waiting;
 
         let request = Arc::new(OpenRequest {
             session: self.clone(),
@@ -339,6 +354,7 @@ impl Session {
                 () = sleep(interval) => {}
             }
 
+            self.count_abandoned_request();
             self.check_head_deadline()?;
             self.check_peers()?;
         }
@@ -361,6 +377,33 @@ impl Session {
             request.deny();
         }
         Ok(())
+    }
+
+    pub(super) fn record_client_closed(&self) {
+        let mut state = self.state.lock();
+        if state.response_wait == ResponseWait::Waiting {
+            state.response_wait = ResponseWait::ClientClosedAt(Instant::now());
+        }
+    }
+
+    pub(super) fn end_wait_for_response(&self) -> ResponseWait {
+        std::mem::replace(&mut self.state.lock().response_wait, ResponseWait::None)
+    }
+
+    fn count_abandoned_request(&self) {
+        let mut state = self.state.lock();
+        let ResponseWait::ClientClosedAt(closed_at) = state.response_wait else { return };
+
+        if closed_at.elapsed() >= HALF_CLOSED_WAIT_MAX {
+            state.response_wait = ResponseWait::CountedAsFailed;
+            self.traffic.count_request(None);
+            self.record_server_error("the client gave up before the response");
+        }
+    }
+
+    /// Records the failure of a request that is already counted.
+    pub(super) fn record_server_error(&self, detail: &str) {
+        self.traffic.fail(live_traffic::Failure::new(Cause::ServerError, detail, Some(self.port.port)));
     }
 
     fn check_head_deadline(&self) -> io::Result<()> {

@@ -45,7 +45,7 @@ impl Reporter {
             sleep(REPORT_INTERVAL).await;
             let Some(service) = self.agent.service() else { continue };
 
-            // The stream cannot tell whether it has reached the agent, so a short one continues the outage.
+            // A short stream may never have reached the agent, so it does not end an outage.
             let opened_at = Instant::now();
             self.metrics.traffic.restart(interrupted_at.map(|time| time.elapsed()));
             let result = self.clone().stream(service).await;

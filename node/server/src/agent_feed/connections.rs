@@ -67,15 +67,32 @@ pub struct ConnectedAgent {
     disputed_roots: Vec<KeyId>,
     has_file_problems: bool,
     is_login_refused: bool,
-    /// `None` while the agent has only default values, as most have.
-    configuration: Option<Arc<ConfigurationReport>>,
-    /// `None` while the agent has reported no proxy on its current stream.
-    proxies: Option<Arc<StoredReport>>,
+    /// The reports of each open stream, oldest first. A stream sends them only after a change, so a clone that comes and
+    /// goes must not erase the original's.
+    reports: Vec<StreamReports>,
     streams: Vec<StreamOwner>,
     /// The time at which the agent's last stream ended.
     disconnected_at: Option<Instant>,
     /// Whether the agent has moved to another server, which now acknowledges bundles for it.
     is_elsewhere: bool,
+}
+
+impl ConnectedAgent {
+    fn configuration(&self) -> Option<&Arc<ConfigurationReport>> {
+        self.reports.last()?.configuration.as_ref()
+    }
+
+    fn proxies(&self) -> Option<&Arc<StoredReport>> {
+        self.reports.iter().rev().find_map(|reports| reports.proxies.as_ref())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct StreamReports {
+    owner: StreamOwner,
+    /// `None` while the agent has only default values, as most have.
+    configuration: Option<Arc<ConfigurationReport>>,
+    proxies: Option<Arc<StoredReport>>,
 }
 
 /// The agent process that owns a stream.
@@ -251,7 +268,7 @@ impl ConnectedAgents {
     pub(crate) fn configuration(&self, public_key: &Digest) -> Option<ConfigurationReport> {
         let agents = self.by_key.lock();
         let agent = agents.get(public_key).filter(|agent| agent.disconnected_at.is_none())?;
-        Some(agent.configuration.as_deref().cloned().unwrap_or_default())
+        Some(agent.configuration().map(|report| (**report).clone()).unwrap_or_default())
     }
 
     /// Returns the report about the proxies of each connected agent that `is_selected` accepts.
@@ -262,15 +279,15 @@ impl ConnectedAgents {
         let agents = self.by_key.lock();
         let connected = agents.values().filter(|agent| agent.disconnected_at.is_none());
 
-        let selected = connected.filter(|agent| is_selected(&agent.node, agent.proxies.as_deref()));
-        selected.map(|agent| (agent.node.clone(), agent.proxies.clone())).collect()
+        let selected = connected.filter(|agent| is_selected(&agent.node, agent.proxies().map(Arc::as_ref)));
+        selected.map(|agent| (agent.node.clone(), agent.proxies().cloned())).collect()
     }
 
     /// Describes the connected agents that cannot apply a distributed setting or a definition file.
     pub(crate) fn configuration_problem(&self) -> Option<String> {
         let agents = self.by_key.lock();
         let connected = agents.values().filter(|agent| agent.disconnected_at.is_none());
-        let mut problems = connected.filter_map(|agent| settings::problem(&agent.node, agent.configuration.as_ref()?));
+        let mut problems = connected.filter_map(|agent| settings::problem(&agent.node, agent.configuration()?));
 
         let first = problems.next()?;
         let others = problems.count();
@@ -315,8 +332,7 @@ impl ConnectedAgents {
             disputed_roots: Vec::new(),
             has_file_problems: false,
             is_login_refused: false,
-            configuration: None,
-            proxies: None,
+            reports: Vec::new(),
             streams: Vec::new(),
             disconnected_at: None,
             is_elsewhere: false,
@@ -327,8 +343,7 @@ impl ConnectedAgents {
         agent.streams.push(owner);
         agent.address = address;
         agent.is_elsewhere = false;
-        agent.configuration = None;
-        agent.proxies = None;
+        agent.reports.push(StreamReports { owner, configuration: None, proxies: None });
         if agent.disconnected_at.take().is_some() {
             agent.since = Instant::now();
         }
@@ -694,14 +709,19 @@ impl AgentPresence {
     }
 
     pub fn record_configuration(&self, report: ConfigurationReport) {
-        if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
-            agent.configuration = Some(Arc::new(settings::bounded(&report)));
-        }
+        self.update_reports(|reports| reports.configuration = Some(Arc::new(settings::bounded(&report))));
     }
 
     pub fn record_proxies(&self, report: Option<StoredReport>) {
-        if let Some(agent) = self.agents.by_key.lock().get_mut(&self.public_key) {
-            agent.proxies = report.map(Arc::new);
+        self.update_reports(|reports| reports.proxies = report.map(Arc::new));
+    }
+
+    fn update_reports(&self, update: impl FnOnce(&mut StreamReports)) {
+        let mut agents = self.agents.by_key.lock();
+        let Some(agent) = agents.get_mut(&self.public_key) else { return };
+
+        if let Some(reports) = agent.reports.iter_mut().rfind(|reports| reports.owner == self.owner) {
+            update(reports);
         }
     }
 
@@ -721,6 +741,9 @@ impl Drop for AgentPresence {
         if let Some(agent) = agents.get_mut(&self.public_key) {
             if let Some(position) = agent.streams.iter().position(|owner| *owner == self.owner) {
                 agent.streams.swap_remove(position);
+            }
+            if let Some(position) = agent.reports.iter().position(|reports| reports.owner == self.owner) {
+                agent.reports.remove(position);
             }
             if agent.streams.is_empty() {
                 agent.disconnected_at = Some(Instant::now());

@@ -1,5 +1,5 @@
 //! Keeps the last 15 minutes of live traffic in memory, outside of Raft. Each server has only what its own agents have
-//! reported, so a read asks all servers through [`peers`]. [`proxy_reports`] has the state of the agents' proxies.
+//! reported, so a read queries all servers through [`peers`]. [`proxy_reports`] has the state of the agents' proxies.
 
 pub mod peers;
 pub mod proxy_reports;

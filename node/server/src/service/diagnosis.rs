@@ -1,7 +1,8 @@
 //! Explains why a connection between two services fails. It uses only the replicated state and the agents' reports.
 //!
 //! [`side`] collects what is known about the source or the destination, as far as the caller may read it. Each other
-//! module checks one step. A destination in another datacenter is checked there, by [`Diagnoser::check_for_remote_source`].
+//! module checks one step. If the sides are in different datacenters, each checks its own, and
+//! [`Diagnoser::merge`] combines the results.
 
 mod authorization;
 mod discovery;
@@ -65,7 +66,8 @@ impl<'a> Diagnoser<'a> {
         connection: &'a Connection,
     ) -> Result<Self, ServiceError> {
         let permit = context.agent_feed.live_traffic.try_start_read(state.access().namespace_of(token));
-        let (authorizer, catalog) = (state.authorizer(token), CatalogReader::new(state, token));
+        let authorizer = state.authorizer(token);
+        let catalog = CatalogReader::new(state, token);
 
         Ok(Self { context, state, authorizer, catalog, connection, _permit: permit.ok_or(ServiceError::Busy)? })
     }
@@ -92,50 +94,71 @@ impl<'a> Diagnoser<'a> {
         findings.into_diagnosis(self.connection, datacenter)
     }
 
-    /// Checks the source, and adds what the destination's datacenter has found.
-    pub fn check_with_remote(
+    /// Checks only the source, for a destination in `datacenter`.
+    pub fn check_source_side(
         &self,
         source: &Side<'_>,
         datacenter: &Name,
-        remote: Result<Diagnosis, RemoteError>,
+        destination: Option<SideSummary>,
     ) -> Diagnosis {
-        let summary = remote.as_ref().ok().and_then(|remote| remote.destination_summary.clone());
-        let summary = summary.unwrap_or_else(|| side::default_summary(self.state));
+        let destination = destination.unwrap_or_else(|| side::default_summary(self.state));
         let mut findings = Findings::default();
 
         identity::check(self, source, &mut findings);
-        trust::check(self, source, &summary, &mut findings);
+        trust::check(self, source, &destination, &mut findings);
         discovery::check_subscription(source, &mut findings);
         route::check_source(self, source, None, datacenter, &mut findings);
+        observation::check(self, source, &destination, &mut findings);
 
-        let uses_gateways = AddressSource::for_source(source, datacenter) != AddressSource::Listed;
-        if uses_gateways {
+        let has_fixed_addresses = AddressSource::for_source(source, datacenter) == AddressSource::Listed;
+        if !has_fixed_addresses {
             route::check_gateways(self, Role::Source, &mut findings);
         }
 
-        match remote {
-            Ok(remote) => {
-                // A listed address may be the instance itself, so the other datacenter's catalog does not matter.
-                let is_of_catalog = |step| matches!(step, Step::Discovery | Step::Route);
-                findings.add_remote(remote, datacenter, |step| uses_gateways || !is_of_catalog(step));
-            }
-            Err(error) => report_remote_error(datacenter, &error, &mut findings),
-        }
-
-        observation::check(self, source, &summary, &mut findings);
-        findings.into_diagnosis(self.connection, datacenter)
+        let summary = Some(SideSummary { has_fixed_addresses, ..source.summary(self) });
+        Diagnosis { summary, ..findings.into_diagnosis(self.connection, datacenter) }
     }
 
-    /// Checks only the destination, for the datacenter that checks the source.
-    pub async fn check_for_remote_source(&self, source: &SideSummary) -> Diagnosis {
+    /// Checks only the destination, for a source in another datacenter.
+    pub async fn check_destination_side(&self, source: Option<SideSummary>) -> Diagnosis {
+        let source = source.unwrap_or_else(|| side::default_summary(self.state));
         let destination = Side::read(self, Role::Destination).await;
         let mut findings = Findings::default();
 
-        route::check_gateways(self, Role::Destination, &mut findings);
-        self.check_destination(&destination, source, AddressSource::Unknown, &mut findings);
+        // A fixed address may be the instance itself, so neither the gateways nor the catalog matter.
+        let addresses = if source.has_fixed_addresses { AddressSource::Listed } else { AddressSource::Unknown };
+        if !source.has_fixed_addresses {
+            route::check_gateways(self, Role::Destination, &mut findings);
+        }
+        self.check_destination(&destination, &source, addresses, &mut findings);
 
         let diagnosis = findings.into_diagnosis(self.connection, &self.context.identity.datacenter);
-        Diagnosis { destination_summary: Some(destination.summary(self)), ..diagnosis }
+        Diagnosis { summary: Some(destination.summary(self)), ..diagnosis }
+    }
+
+    /// Combines the results of two datacenters.
+    pub fn merge(
+        &self,
+        (source_datacenter, source): (&Name, Diagnosis),
+        (datacenter, destination): (&Name, Result<Diagnosis, RemoteError>),
+    ) -> Diagnosis {
+        let own = &self.context.identity.datacenter;
+        let remote_source = (source_datacenter != own).then_some(source_datacenter);
+        let remote_destination = (datacenter != own).then_some(datacenter);
+        let mut findings = Findings::default();
+
+        // The source often observes only the effect of a fault that the destination has observed itself.
+        let (observed, checked): (Vec<_>, Vec<_>) =
+            source.steps.into_iter().partition(|step| step.name == Step::Observation);
+
+        findings.add_steps(checked, remote_source);
+        match destination {
+            Ok(destination) => findings.add_steps(destination.steps, remote_destination),
+            Err(error) => report_remote_error(datacenter, &error, &mut findings),
+        }
+        findings.add_steps(observed, remote_source);
+
+        findings.into_diagnosis(self.connection, datacenter)
     }
 
     fn check_destination(
@@ -168,7 +191,7 @@ fn report_remote_error(datacenter: &Name, error: &RemoteError, findings: &mut Fi
             let message = format!("the servers cannot reach the datacenter {datacenter}: {reason}");
             findings
                 .add(Step::Route, FindingStatus::Failed, "datacenter_unreachable", message)
-                .advise("check that its servers run, and the network between the datacenters")
+                .advise("check its servers and the network between the datacenters; running gateways may still carry connections")
                 .run("carrack federation show".into());
             "it is unreachable"
         }

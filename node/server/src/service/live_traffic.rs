@@ -178,7 +178,8 @@ fn verdict(
     destination: &TrafficPeer,
     window: &BothSides,
 ) -> Option<String> {
-    let (source, destination) = (service_of(source)?, service_of(destination)?);
+    let source = service_of(source)?;
+    let destination = service_of(destination)?;
     let source = Source::Service(&source);
 
     let rows = Vec::from_iter(state.access().intentions().matching(&source, &destination).map(|row| &**row));

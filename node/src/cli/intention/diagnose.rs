@@ -37,7 +37,7 @@ pub struct DiagnoseArgs {
 }
 
 impl DiagnoseArgs {
-    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    async fn request(&self, client: &Client) -> Result<Preserved<Diagnosis>, CliError> {
         let request = DIAGNOSE_CONNECTION
             .request()
             .query("source", &self.source)
@@ -46,7 +46,19 @@ impl DiagnoseArgs {
             .optional("path", self.path.as_ref())
             .optional("method", self.method.as_ref());
         let request = self.headers.iter().fold(request, |request, header| request.query("header", header));
-        let diagnosis: Preserved<Diagnosis> = client.send_as(request).await?.value;
+        Ok(client.send_as(request).await?.value)
+    }
+
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        // Proxies keep working without a leader, and they can also fail then.
+        let diagnosis = match self.request(client).await {
+            Err(CliError::Refused { status: 503, .. }) => {
+                let stale = self.request(&client.with_stale_reads()).await?;
+                output.note("this diagnosis uses one server's state, which may be stale; `carrack status` shows why");
+                stale
+            }
+            result => result?,
+        };
 
         match output.format() {
             Format::Json => output.json(&diagnosis)?,
@@ -89,6 +101,10 @@ fn print(diagnosis: &Diagnosis, output: &mut Output<'_>) -> Result<(), CliError>
                 output.line(&format!("{:<23} ({})", "", visible(advice)))?;
             }
         }
+    }
+
+    if diagnosis.status == FindingStatus::Failed {
+        output.line("\nA repair can take up to 15 seconds to appear here.")?;
     }
     Ok(())
 }

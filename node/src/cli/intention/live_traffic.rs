@@ -36,8 +36,10 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let name_format = ServiceNameFormat::for_user(client).await;
     let service = service.map(|service| ServiceNameFormat::Qualified.format(service.as_str()));
+
+    // The figures are not in the Raft log, so they need no leader.
     let read = async || {
-        let request = READ_LIVE_TRAFFIC.request().optional("service", service.as_ref());
+        let request = READ_LIVE_TRAFFIC.request().flag("stale", true).optional("service", service.as_ref());
         client.send_as::<Preserved<LiveTraffic>, _>(request).await.map(|response| response.value)
     };
 

@@ -157,6 +157,7 @@ const SCOPED: &[&str] = &[
     "intention explain: api web",
     "intention suggest",
     "edges",
+    "diagnose: api web",
     "envoy bootstrap: web",
 ];
 /// Scoped commands that apply the namespace themselves. Each has its own test in `namespaces.rs`, here or in the

@@ -58,16 +58,6 @@ pub(crate) fn is_token_exposed_by_link(visit: &Visit<'_>) -> bool {
     [visit.field("dc"), visit.field("destination_dc"), identified].iter().any(|selected| !trusted.contains(selected))
 }
 
-/// Returns whether this server could forward the token's secret to a third datacenter, which only the user may choose.
-pub(super) fn can_expose_token(visit: &Visit<'_>) -> bool {
-    let applied = visit.ui.context.replica.state();
-    let Some(primary) = applied.state.cluster().primary() else { return false };
-
-    let has_other_secondary =
-        applied.state.federation().datacenters().any(|other| other.name.as_str() != primary.as_str());
-    has_other_secondary && !visit.token.local
-}
-
 pub(super) async fn all(visit: &Visit<'_>) -> Result<Vec<Datacenter>, Failure> {
     let (names, primary) = names(visit).await?;
     Ok(join_all(names.into_iter().map(|name| read(visit, name == primary, name))).await)

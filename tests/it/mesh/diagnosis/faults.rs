@@ -1,7 +1,7 @@
 //! Each test breaks a working pair in several ways. The first line must name the cause, and a repair must end the fault
-//! without a further connection, unless the test makes one.
+//! without a further connection, unless the test opens one.
 
-use std::fs;
+use std::{fs, io::Write, net::TcpStream};
 
 use carrack_tests::{
     discovery::{Application, Caller, Datacenter},
@@ -12,7 +12,7 @@ use carrack_tests::{
     wait,
 };
 
-use super::{Diagnoser, HttpInstance, step_status, wait_for_status, wait_until_calls_fail};
+use super::{Diagnoser, HttpInstance, get, step_status, wait_for_status, wait_until_calls_fail};
 
 #[test]
 fn a_denial_names_its_intention_and_the_printed_command_repairs_it() {
@@ -48,8 +48,8 @@ fn a_stopped_application_proxy_or_agent_is_named_with_its_host() {
     let datacenter = Datacenter::form();
 
     // A host that may act as a service does not count as running it.
-    let (front, mut back) =
-        (datacenter.add_host("front", &["api", "web"]), datacenter.add_host("back", &["api", "web"]));
+    let front = datacenter.add_host("front", &["api", "web"]);
+    let mut back = datacenter.add_host("back", &["api", "web"]);
     let mut web = back.start_instance("web", "one");
     let caller = front.start_caller("api", "web");
     let diagnoser = Diagnoser::new(&datacenter, "api web");
@@ -90,7 +90,8 @@ fn a_stopped_application_proxy_or_agent_is_named_with_its_host() {
 fn a_listed_address_that_is_wrong_is_found_from_the_reports() {
     let datacenter = Datacenter::form();
     let host = datacenter.add_host("n1", &["api", "web", "db"]);
-    let (mut web, db) = (host.start_instance("web", "one"), host.start_instance("db", "other"));
+    let mut web = host.start_instance("web", "one");
+    let db = host.start_instance("db", "other");
     let diagnoser = Diagnoser::new(&datacenter, "api web");
 
     let start_caller = |remote| {
@@ -131,7 +132,7 @@ fn http_faults_name_the_port_the_request_or_the_status() {
     wait_for_status(&caller, "/200", Some(200));
 
     let rules = host.directory.path().join("rules.json");
-    fs::write(&rules, r#"[{"Action": "allow", "HTTP": {"PathRegex": "/(200|500)"}}]"#).unwrap();
+    fs::write(&rules, r#"[{"Action": "allow", "HTTP": {"PathRegex": "/(200|500|cut|hang)"}}]"#).unwrap();
     datacenter.run(&format!("intention create api web --permissions {}", rules.display()));
     wait_for_status(&caller, "/200", None);
     diagnoser.wait_for_fault("undeclared_http_port", &["on the host n1", &undeclared.port.to_string()]);
@@ -149,6 +150,15 @@ fn http_faults_name_the_port_the_request_or_the_status() {
 
     wait_for_status(&caller, "/500", Some(500));
     diagnoser.wait_for_fault("server_error", &["web on the host n1", "status 500"]);
+
+    get(caller.address, "/cut");
+    diagnoser.wait_for_fault("server_error", &["before its body was complete"]);
+
+    let mut impatient = TcpStream::connect(caller.address).unwrap();
+    impatient.write_all(b"GET /hang HTTP/1.1\r\nhost: web\r\n\r\n").unwrap();
+    drop(impatient);
+    diagnoser.wait_for_fault("server_error", &["the client gave up"]);
+
     wait_for_status(&caller, "/200", Some(200));
     diagnoser.wait_until_passed();
 }
@@ -162,7 +172,7 @@ fn a_revoked_certificate_and_a_refused_login_fail_the_identity() {
     let diagnoser = Diagnoser::new(&datacenter, "api web");
     caller.wait_to_reach(&["one"]);
 
-    // Otherwise, the agent would replace the certificate at once.
+    // Otherwise, the agent would replace the certificate immediately.
     datacenter.run("ca halt");
     let trust_domain = datacenter.run("ca roots --field TrustDomain");
     datacenter.run(&format!("leaf revoke --spiffe-id spiffe://{}/ns/default/dc/dc1/svc/api", trust_domain.trim()));

@@ -35,10 +35,12 @@ fn total(edge: &Value) -> u64 {
 fn every_server_counts_each_request_and_denial_once_and_shows_a_missing_server() {
     let mut datacenter = Datacenter { cluster: Cluster::form(3) };
     datacenter.run("intention create --allow api web");
-    let (front, back) = (datacenter.add_host("front", &["api", "batch"]), datacenter.add_host("back", &["web"]));
+    let front = datacenter.add_host("front", &["api", "batch"]);
+    let back = datacenter.add_host("back", &["web"]);
     let _web = HttpInstance::start(&back, true);
     datacenter.wait_for_health("web", &["passing"]);
-    let (api, batch) = (front.start_caller("api", "web"), front.start_caller("batch", "web"));
+    let api = front.start_caller("api", "web");
+    let batch = front.start_caller("batch", "web");
     Diagnoser::new(&datacenter, "api web").wait_until_passed();
 
     // The Raft log records these first denials, and further ones only after an hour.

@@ -1,4 +1,4 @@
-//! What a restricted token learns from a diagnosis and from the live traffic, and what an agent may report.
+//! A restricted token's view of a diagnosis and of the live traffic, and the limits on an agent's reports.
 
 use std::fs;
 
@@ -35,7 +35,8 @@ fn a_namespace_administrator_diagnoses_their_own_services_and_learns_nothing_abo
     datacenter.run("intention create --allow team/api default/web");
     let token = &create_administrator(&datacenter, "team");
 
-    let (own, other) = (datacenter.add_host("own", &["team/api", "team/web"]), datacenter.add_host("secret", &["web"]));
+    let own = datacenter.add_host("own", &["team/api", "team/web"]);
+    let other = datacenter.add_host("secret", &["web"]);
     let _own_web = own.start_instance("team/web", "own");
     let mut other_web = other.start_instance("web", "other");
     let caller = own.start_caller("team/api", "team/web");
@@ -94,7 +95,8 @@ fn a_program_that_does_not_report_is_unknown_and_an_agent_reports_only_its_own_s
 
     // This agent has joined, but has no certificate of `web`.
     let roots = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).unwrap();
-    let (address, token) = (cluster.any().grpc.to_string(), cluster.agent_token("intruder"));
+    let address = cluster.any().grpc.to_string();
+    let token = cluster.agent_token("intruder");
     runtime().block_on(async {
         let credential = join_agent(&address, &token.parse().unwrap()).await.unwrap();
         let channel = connect_agent(&address, ServerRoots::from_pem(&roots).unwrap(), &credential).await.unwrap();

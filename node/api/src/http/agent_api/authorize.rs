@@ -71,6 +71,9 @@ impl AgentApiState {
             activity.last_success = Some(Instant::now());
         } else {
             let cause = denial_cause(decision.basis, is_request);
+
+            // A cause that would deny the whole connection counts as one, because the servers add those to the requests.
+            activity.counts = Counts::for_attempt(cause == Cause::DeniedRequest);
             activity.counts.add_failure(cause);
             activity.last_failure = Some(Failure::new(cause, &decision.reason, query.port.map(NonZeroU16::get)));
         }

@@ -245,7 +245,7 @@ impl ForwardableRequest {
 }
 
 /// Returns whether this server sends `datacenter` a token's digest instead of its secret.
-pub(super) fn forwards_digest(state: &State, datacenter: &str) -> bool {
+pub(crate) fn forwards_digest(state: &State, datacenter: &str) -> bool {
     state
         .federation()
         .datacenters()

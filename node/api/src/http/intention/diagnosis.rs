@@ -1,33 +1,35 @@
-//! Diagnoses a connection. If the destination is in another datacenter, this module asks that datacenter with the
+//! Diagnoses a connection. If the destination is in another datacenter, this module queries that datacenter with the
 //! caller's token, as `?dc=` does.
 
-use std::time::Duration;
+use std::{error::Error, time::Duration};
 
 use axum::{
     body::{Bytes, to_bytes},
     http::{Request, StatusCode},
+    response::Response,
 };
-use carrack_authority::{access::intention::Party, spiffe::Name, text::redacted::Redacted};
+use carrack_authority::{Rejection, access::intention::Party, spiffe::Name, text::redacted::Redacted};
 use carrack_base::live_traffic::bounded_text;
 use carrack_client::{
     diagnosis::{Diagnosis, SideSummary},
     endpoints::DIAGNOSE_CONNECTION,
 };
-use carrack_server::service::diagnosis::{Connection, Diagnoser, RemoteError};
+use carrack_server::service::diagnosis::{Connection, Diagnoser, RemoteError, Side};
 use tokio::time::timeout;
 
 use super::reads::{http_request, required_source, required_target};
 use crate::http::{
     error::HttpError,
-    forwarding::outbound::ForwardableRequest,
-    request::context::{RequestContext, StateView},
+    forwarding::outbound::{ForwardableRequest, forwards_digest},
+    request::{
+        context::{RequestContext, StateView},
+        parameters::PresentedSecret,
+    },
     response::Reply,
 };
 
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(8);
 const REMOTE_RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of the `source-root` parameters, and of the `source-issuer` parameters, that are read.
-const SOURCE_KEYS_MAX: usize = 32;
 
 /// `GET /v1/carrack/diagnose`
 pub(crate) async fn diagnose(request: RequestContext) -> Reply<Diagnosis> {
@@ -35,23 +37,144 @@ pub(crate) async fn diagnose(request: RequestContext) -> Reply<Diagnosis> {
     let view = request.view().await?;
     let diagnoser = Diagnoser::new(&request.api_state.context, view.state(), view.token()?, &connection)?;
 
-    if request.parameters.text("source-dc").is_some() {
-        let diagnosis = diagnoser.check_for_remote_source(&parse_source_summary(&request)?).await;
-        return Ok(request.json(&diagnosis)?.with_freshness(view.freshness));
-    }
-
     let requested = requested_datacenter(&request, &view)?;
-    let source = diagnoser.read_source().await;
-    let datacenter = requested.or_else(|| source.preferred_datacenter()).filter(|name| name != request.datacenter());
+    let handler = Handler { request: &request, view: &view, connection: &connection, diagnoser, requested };
 
-    let diagnosis = match datacenter {
-        None => diagnoser.check_locally(&source).await,
-        Some(datacenter) => {
-            let remote = ask_datacenter(&request, &view, &connection, &source.summary(&diagnoser), &datacenter).await;
-            diagnoser.check_with_remote(&source, &datacenter, remote)
-        }
+    // Only a request that a secondary has returned to the primary still names another datacenter.
+    let remote_source = request.parameters.text("dc").and_then(|text| Name::parse("datacenter", text).ok());
+    let remote_source = remote_source.filter(|name| name != request.datacenter());
+
+    let diagnosis = match (request.parameters.text("side"), remote_source) {
+        (None, None) => handler.check_local_source().await?,
+        (None, Some(datacenter)) => handler.check_remote_source(&datacenter).await?,
+        (Some("source"), _) => handler.check_source_side(parse_peer(&request)?).await,
+        (Some("destination"), _) => handler.diagnoser.check_destination_side(parse_peer(&request)?).await,
+        (Some(_), _) => return Err(HttpError::BadRequest("`side` must be `source` or `destination`".into())),
     };
     Ok(request.json(&diagnosis)?.with_freshness(view.freshness))
+}
+
+struct Handler<'a> {
+    request: &'a RequestContext,
+    view: &'a StateView,
+    connection: &'a Connection,
+    diagnoser: Diagnoser<'a>,
+    /// The destination's datacenter, if the caller has named it.
+    requested: Option<Name>,
+}
+
+impl Handler<'_> {
+    fn destination_datacenter(&self, source: &Side<'_>) -> Name {
+        let selected = self.requested.clone().or_else(|| source.preferred_datacenter());
+        selected.unwrap_or_else(|| self.request.datacenter().clone())
+    }
+
+    async fn check_local_source(&self) -> Result<Diagnosis, HttpError> {
+        let own = self.request.datacenter();
+        let source = self.diagnoser.read_source().await;
+        let datacenter = self.destination_datacenter(&source);
+        if datacenter == *own {
+            return Ok(self.diagnoser.check_locally(&source).await);
+        }
+
+        // No datacenter accepts a token's digest from a secondary, so the primary must query both sides itself.
+        if let (Some(PresentedSecret::Digest(_)), Some(primary)) =
+            (&self.request.parameters.secret, self.view.state().cluster().primary())
+        {
+            let what = "the diagnosis of two datacenters".into();
+            return Err(HttpError::Rejected(Rejection::InSecondary { what, primary: primary.clone() }));
+        }
+
+        let summary = self.diagnoser.check_source_side(&source, &datacenter, None).summary;
+        let destination = self.check_destination(&datacenter, summary).await;
+        let source = self.diagnoser.check_source_side(&source, &datacenter, summary_of(&destination));
+        Ok(self.diagnoser.merge((own, source), (&datacenter, destination)))
+    }
+
+    async fn check_remote_source(&self, source_datacenter: &Name) -> Result<Diagnosis, HttpError> {
+        let unavailable = |(RemoteError::Unreachable(reason) | RemoteError::Unchecked(reason))| {
+            HttpError::Unavailable(format!("cannot check the source in {source_datacenter}: {reason}"))
+        };
+
+        let first = self.query(source_datacenter, "source", None).await.map_err(unavailable)?;
+        let datacenter = Name::parse("datacenter", &first.destination_datacenter)
+            .map_err(|error| unavailable(RemoteError::Unchecked(error.to_string())))?;
+
+        let destination = self.check_destination(&datacenter, first.summary).await;
+        let source = self.query(source_datacenter, "source", summary_of(&destination)).await.map_err(unavailable)?;
+        Ok(self.diagnoser.merge((source_datacenter, source), (&datacenter, destination)))
+    }
+
+    async fn check_source_side(&self, destination: Option<SideSummary>) -> Diagnosis {
+        let source = self.diagnoser.read_source().await;
+        self.diagnoser.check_source_side(&source, &self.destination_datacenter(&source), destination)
+    }
+
+    async fn check_destination(
+        &self,
+        datacenter: &Name,
+        source: Option<SideSummary>,
+    ) -> Result<Diagnosis, RemoteError> {
+        if datacenter == self.request.datacenter() {
+            return Ok(self.diagnoser.check_destination_side(source).await);
+        }
+
+        let state = self.view.state();
+        if state.federation().datacenter(datacenter).is_none() {
+            return Err(RemoteError::Unreachable("it does not belong to the federation".into()));
+        }
+
+        // A tenant chooses its upstream, and must not be able to send an operator's secret to a compromised secondary.
+        let is_safe = state.cluster().primary() == Some(datacenter) || forwards_digest(state, datacenter.as_str());
+        if !is_safe && self.requested.as_ref() != Some(datacenter) {
+            return Err(RemoteError::Unchecked(format!(
+                "that would send it your token's secret; run the command in the primary, or pass --destination-dc {datacenter}"
+            )));
+        }
+        self.query(datacenter, "destination", source).await
+    }
+
+    async fn query(&self, datacenter: &Name, side: &str, peer: Option<SideSummary>) -> Result<Diagnosis, RemoteError> {
+        let Self { request, .. } = self;
+
+        // A local token's secret must not leave this datacenter.
+        if self.view.token().is_ok_and(|token| token.is_local) {
+            return Err(RemoteError::Unchecked("a local token is not valid there, so use a global token".into()));
+        }
+
+        let forwardable = self.remote_request(side, peer).map_err(|error| RemoteError::Unchecked(error.to_string()))?;
+        let forwarded =
+            forwardable.forward_to(&request.api_state, request.route, &request.parameters, datacenter.as_str());
+        match timeout(REMOTE_TIMEOUT, forwarded).await {
+            Ok(Ok(response)) => decode_response(response).await,
+            Ok(Err(HttpError::Unavailable(reason))) => Err(RemoteError::Unreachable(reason)),
+            Ok(Err(error)) => Err(RemoteError::Unchecked(error.to_string())),
+            Err(_) => {
+                Err(RemoteError::Unreachable(format!("it did not respond within {} s", REMOTE_TIMEOUT.as_secs())))
+            }
+        }
+    }
+
+    fn remote_request(&self, side: &str, peer: Option<SideSummary>) -> Result<ForwardableRequest, HttpError> {
+        let internal = |error: &dyn Error| HttpError::Internal(error.to_string());
+        let peer = peer.as_ref().map(serde_json::to_string).transpose().map_err(|error| internal(&error))?;
+        let mut remote = DIAGNOSE_CONNECTION
+            .request()
+            .query("ns", &self.connection.namespace)
+            .query("side", side)
+            .optional("other-side", peer);
+
+        for name in ["source", "destination", "destination-dc", "path", "method", "header", "stale"] {
+            remote = self.request.parameters.texts(name).fold(remote, |remote, value| remote.query(name, value));
+        }
+
+        let built = Request::get(remote.target()).body(()).map_err(|error| internal(&error))?;
+        Ok(ForwardableRequest::new(built.into_parts().0, Bytes::new(), self.request.trail.source.clone()))
+    }
+}
+
+fn summary_of(result: &Result<Diagnosis, RemoteError>) -> Option<SideSummary> {
+    result.as_ref().ok()?.summary.clone()
 }
 
 fn parse_connection(request: &RequestContext) -> Result<Connection, HttpError> {
@@ -66,18 +189,9 @@ fn parse_connection(request: &RequestContext) -> Result<Connection, HttpError> {
     Ok(Connection { source, destination, port, request: http_request(request)?, namespace: request.namespace()? })
 }
 
-fn parse_source_summary(request: &RequestContext) -> Result<SideSummary, HttpError> {
-    let keys = |name| request.parameters.texts(name).take(SOURCE_KEYS_MAX).map(String::from).collect();
-    let change_age_ms = request.parameters.text("source-change-age").map(str::parse).transpose();
-    let change_age_ms =
-        change_age_ms.map_err(|_| HttpError::BadRequest("`source-change-age` must be a number".into()))?;
-
-    Ok(SideSummary {
-        roots: keys("source-root"),
-        issuers: keys("source-issuer"),
-        change_age_ms,
-        ..SideSummary::default()
-    })
+fn parse_peer(request: &RequestContext) -> Result<Option<SideSummary>, HttpError> {
+    let peer = request.parameters.text("other-side").map(serde_json::from_str).transpose();
+    peer.map_err(|_| HttpError::BadRequest("`other-side` must be the `Summary` of a diagnosis, as JSON".into()))
 }
 
 fn requested_datacenter(request: &RequestContext, view: &StateView) -> Result<Option<Name>, HttpError> {
@@ -94,33 +208,7 @@ fn requested_datacenter(request: &RequestContext, view: &StateView) -> Result<Op
     }
 }
 
-async fn ask_datacenter(
-    request: &RequestContext,
-    view: &StateView,
-    connection: &Connection,
-    source: &SideSummary,
-    datacenter: &Name,
-) -> Result<Diagnosis, RemoteError> {
-    if view.state().federation().datacenter(datacenter).is_none() {
-        return Err(RemoteError::Unreachable("it does not belong to the federation".into()));
-    }
-    // A local token's secret must not leave this datacenter.
-    if view.token().is_ok_and(|token| token.is_local) {
-        return Err(RemoteError::Unchecked("a local token is not valid there, so use a global token".into()));
-    }
-
-    let forwardable =
-        remote_request(request, connection, source).map_err(|error| RemoteError::Unchecked(error.to_string()))?;
-    let forwarded = forwardable.forward_to(&request.api_state, request.route, &request.parameters, datacenter.as_str());
-    let response = match timeout(REMOTE_TIMEOUT, forwarded).await {
-        Ok(Ok(response)) => response,
-        Ok(Err(HttpError::Unavailable(reason))) => return Err(RemoteError::Unreachable(reason)),
-        Ok(Err(error)) => return Err(RemoteError::Unchecked(error.to_string())),
-        Err(_) => {
-            return Err(RemoteError::Unreachable(format!("it did not respond within {} s", REMOTE_TIMEOUT.as_secs())));
-        }
-    };
-
+async fn decode_response(response: Response) -> Result<Diagnosis, RemoteError> {
     let invalid = || RemoteError::Unchecked("its response is not a diagnosis".into());
     let (head, body) = response.into_parts();
     let body = to_bytes(body, REMOTE_RESPONSE_BYTES_MAX).await.map_err(|_| invalid())?;
@@ -133,26 +221,4 @@ async fn ask_datacenter(
             Err(RemoteError::Unchecked(format!("it responded with status {}: {message}", status.as_u16())))
         }
     }
-}
-
-fn remote_request(
-    request: &RequestContext,
-    connection: &Connection,
-    source: &SideSummary,
-) -> Result<ForwardableRequest, HttpError> {
-    let mut remote = DIAGNOSE_CONNECTION
-        .request()
-        .query("ns", &connection.namespace)
-        .query("source-dc", request.datacenter())
-        .optional("source-change-age", source.change_age_ms);
-
-    for name in ["source", "destination", "path", "method", "header"] {
-        remote = request.parameters.texts(name).fold(remote, |remote, value| remote.query(name, value));
-    }
-    for (name, ids) in [("source-root", &source.roots), ("source-issuer", &source.issuers)] {
-        remote = ids.iter().fold(remote, |remote, id| remote.query(name, id));
-    }
-
-    let built = Request::get(remote.target()).body(()).map_err(|error| HttpError::Internal(error.to_string()))?;
-    Ok(ForwardableRequest::new(built.into_parts().0, Bytes::new(), request.trail.source.clone()))
 }

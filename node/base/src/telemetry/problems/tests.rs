@@ -119,12 +119,8 @@ fn wrap(text: &str) -> String {
 
 fn sections(alerts: &[Alert]) -> String {
     let section = |alert: &Alert| {
-        let ProblemDefinition { alert_after, summary, remedy, .. } = alert.definition;
-        let delay = if alert_after == "0s" { "immediately".into() } else { format!("after {alert_after}") };
-        let code = alert.code;
-        let name = alert.name();
-        let severity = alert.severity();
-        format!("### {code}\n\n{}\n\nAlert: `{name}`, {severity}, {delay}.\n", wrap(&format!("{summary} {remedy}")))
+        let ProblemDefinition { summary, remedy, .. } = alert.definition;
+        format!("### {}\n\n{}\n", alert.code, wrap(&format!("{summary} {remedy}")))
     };
     alerts.iter().map(section).collect::<Vec<_>>().join("\n")
 }

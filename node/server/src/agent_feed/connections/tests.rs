@@ -211,3 +211,19 @@ async fn copy_stays_the_later_process_when_the_original_restarts_or_moves() {
     assert_eq!(has_earlier_process(&servers, &servers.one, 7).await, Some(false));
     assert_eq!(has_earlier_process(&servers, &servers.other, 6).await, Some(true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_clone_that_comes_and_goes_leaves_the_reports_of_the_original() {
+    let agents = Arc::<ConnectedAgents>::default();
+    let key = Digest([1; 32]);
+    let connect =
+        |process| agents.register_stream(key, &Name::parse("node", "n1").unwrap(), ([127, 0, 0, 1], 1).into(), process);
+
+    let original = connect(1);
+    original.record_configuration(ConfigurationReport { has_definition_errors: true, ..Default::default() });
+    original.record_proxies(StoredReport::new(&[0x0a, 0], false));
+    drop(connect(2));
+
+    assert!(agents.configuration(&key).unwrap().has_definition_errors);
+    assert!(agents.proxy_reports(|_, _| true)[0].1.is_some());
+}

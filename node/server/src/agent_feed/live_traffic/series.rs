@@ -101,6 +101,7 @@ impl Series {
         }
 
         let mut window = Counts::default();
+        let mut report_ages = Vec::new();
         for (distance, counts) in self.slots.recent(last_complete, WINDOW_SLOTS) {
             let mut counts = *counts;
 
@@ -109,28 +110,17 @@ impl Series {
                 counts.open = 0;
             }
             window.add(&counts);
+            report_ages.push(distance * SLOT_SECONDS);
         }
 
         let to_wire = |(distance, counts): (u64, &Counts)| (distance, counts.without_latencies().to_wire());
         Some(traffic::Series {
             pair: Some(pair.to_wire()),
             window: Some(window.to_wire()),
-            window_seconds: self.covered_seconds(last_complete),
+            report_ages,
             minutes: minutes.into_iter().map(to_wire).collect(),
             last_agent: self.last_agent.to_string(),
             last_report_ms: self.last_report_at.0,
         })
-    }
-
-    /// Traffic that has started within the window covers only a part of it. Its rate would otherwise be too low.
-    fn covered_seconds(&self, last_complete: u64) -> u64 {
-        let mut distances = self.slots.recent(last_complete, WINDOW_SLOTS).map(|(distance, _)| distance);
-        let Some(oldest) = distances.next() else { return 0 };
-        let newest = distances.next_back().unwrap_or(oldest);
-
-        if newest >= REPORT_SLOTS {
-            return WINDOW.as_secs();
-        }
-        (oldest - newest + REPORT_SLOTS).min(WINDOW_SLOTS) * SLOT_SECONDS
     }
 }

@@ -1,3 +1,5 @@
+//! The windows, gaps and limits of the store, with a paused clock.
+
 use carrack_base::live_traffic::{Peer, REPORT_INTERVAL, Role};
 use carrack_proto::traffic;
 
@@ -34,9 +36,10 @@ async fn steady_traffic_has_the_same_rate_and_open_connections_at_every_instant(
         let series = read(&store, "default", now).series;
         assert_eq!(series.is_empty(), second < 2, "at {second} s");
 
-        for traffic::Series { window, window_seconds, .. } in series {
+        for traffic::Series { window, report_ages, .. } in series {
             let window = window.unwrap();
-            assert_eq!((window.requests.into(), window.open), (10 * window_seconds, 4), "at {second} s");
+            let expected = if second < 22 { 100 * report_ages.len() } else { 300 };
+            assert_eq!((window.requests as usize, window.open), (expected, 4), "at {second} s");
         }
     }
 }

@@ -12,7 +12,7 @@ use carrack_client::diagnosis::{
     Step,
 };
 
-use super::{Connection, Diagnoser, Side, report::Findings, side::list_places};
+use super::{Connection, Diagnoser, Side, report::Findings, side::list_locations};
 
 /// Maximum number of ports that are checked if the caller names none.
 const PORTS_MAX: usize = 8;
@@ -68,7 +68,8 @@ pub(super) fn decide_port<'a>(
     port: Option<NonZeroU16>,
 ) -> Decision<'a> {
     let Connection { source, destination, request, .. } = diagnoser.connection;
-    let (source, target) = (Source::Service(source), Target { service: destination, port });
+    let source = Source::Service(source);
+    let target = Target { service: destination, port };
     decide(rows.iter().copied(), &source, target, request.as_ref(), diagnoser.context.settings.default_policy)
 }
 
@@ -165,7 +166,7 @@ impl PortCheck<'_, '_> {
         }
     }
 
-    /// HTTP rules deny every connection to a port that the proxy does not parse. Returns whether that is the case.
+    /// HTTP rules deny every connection to a port that the proxy does not parse. Returns whether the check is finished.
     fn report_undeclared_port(&self, has_rules: &str, findings: &mut Findings) -> bool {
         let number = self.port.map(|port| u32::from(port.get()));
         let proxies = self.destination.proxies().filter(|(_, proxy)| {
@@ -176,25 +177,26 @@ impl PortCheck<'_, '_> {
         let Some(port) = self.port.filter(|_| !proxies.is_empty()) else {
             let message = format!("{has_rules}, and it is unknown whether the destination's proxy can enforce them");
             findings.add(Step::Authorization, Unknown, "not_reported", message);
-            return false;
+
+            // The rules can still deny a request, but without one, there is nothing more to check.
+            return self.diagnoser.connection.request.is_none();
         };
 
         let undeclared = proxies
             .iter()
             .filter(|(_, proxy)| !proxy.ports.iter().any(|served| Some(served.number) == number && served.is_http));
         let undeclared = Vec::from_iter(undeclared);
-        let Some((_, first)) = undeclared.first() else { return false };
+        let Some((holder, _)) = undeclared.first() else { return false };
 
-        let advice = if first.is_transparent {
+        let is_pod = holder.agent.is_some_and(|agent| self.diagnoser.state.cluster().pod_of_agent(agent).is_some());
+        let advice = if is_pod {
             format!("add {port} to the pod's annotation carrack.internal/http-ports")
         } else {
-            format!(
-                "restart that proxy with --http-port {port}; an injected pod needs the annotation carrack.internal/http-ports"
-            )
+            format!("restart that proxy with --http-port {port}")
         };
-        let places = list_places(undeclared.iter().map(|(holder, _)| *holder));
+        let locations = list_locations(undeclared.iter().map(|(holder, _)| *holder));
         let message = format!(
-            "{has_rules}, but the proxy {places} has not declared the port {port} as HTTP, so it denies every connection"
+            "{has_rules}, but the proxy {locations} has not declared the port {port} as HTTP, so it denies every connection"
         );
         findings.add(Step::Authorization, Failed, "undeclared_http_port", message).advise(advice);
         true
@@ -206,9 +208,14 @@ impl PortCheck<'_, '_> {
 
         match self.decision.intention() {
             Some(row) => {
-                format!("the intention {} => {} {verb} {source} to {destination}{port}", row.source, row.destination)
+                format!(
+                    "the intention {} => {} {verb} connections from {source} to {destination}{port}",
+                    row.source, row.destination
+                )
             }
-            None => format!("no intention matches, and the default policy {verb} {source} to {destination}{port}"),
+            None => format!(
+                "no intention matches, and the default policy {verb} connections from {source} to {destination}{port}"
+            ),
         }
     }
 

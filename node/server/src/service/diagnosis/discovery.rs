@@ -42,7 +42,7 @@ impl AddressSource {
 /// Reports each proxy of the source whose agent refuses to send the destination's addresses.
 pub(super) fn check_subscription(source: &Side<'_>, findings: &mut Findings) {
     for (holder, upstream) in source.upstreams().filter(|(_, upstream)| upstream.is_refused) {
-        let message = format!("{} {} {}", source.service, holder.place, upstream.problem);
+        let message = format!("{} {} {}", source.service, holder.location, upstream.problem);
         findings
             .add(Step::Discovery, Failed, "discovery_refused", message)
             .advise("grant service:read on the destination, as the message describes");
@@ -56,13 +56,13 @@ pub(super) fn check(
     findings: &mut Findings,
 ) {
     let service = destination.service;
-    let skipped = match addresses {
-        AddressSource::Listed => Some("the source's upstream lists its addresses"),
-        AddressSource::Kubernetes => Some("Kubernetes selects the pod for a transparent source"),
-        AddressSource::Catalog | AddressSource::Unknown => None,
-    };
-    if let Some(reason) = skipped {
-        findings.add(Step::Discovery, Skipped, "catalog_unused", reason.into());
+    if addresses == AddressSource::Kubernetes {
+        let message = "Kubernetes selects the pod for a transparent source".into();
+        findings.add(Step::Discovery, Skipped, "catalog_unused", message);
+        return;
+    }
+    if addresses == AddressSource::Listed {
+        findings.add(Step::Discovery, Skipped, "catalog_unused", describe_listed(diagnoser, service));
         return;
     }
 
@@ -88,12 +88,15 @@ pub(super) fn check(
         let status = if usable.is_empty() { Failed } else { Note };
         findings
             .add(Step::Discovery, status, "instance_critical", describe_critical(instance))
-            .advise("repair the cause of the failing check, or end the maintenance; the instance then returns automatically")
+            .advise(
+                "start or repair what the check tests, or end a maintenance; the instance then returns automatically",
+            )
             .run(list_command.clone());
     }
 
     if let Some(first) = usable.iter().find(|instance| instance.disconnected_at.is_none()) {
-        let (count, total) = (usable.len(), usable.len() + critical.len());
+        let count = usable.len();
+        let total = usable.len() + critical.len();
         let message =
             format!("{count} of {total} instances of {service} can be used, such as {} on {}", first.id, first.node);
         findings.add(Step::Discovery, Passed, "instances_available", message);
@@ -108,6 +111,17 @@ pub(super) fn check(
             .run(list_command);
     } else if critical.is_empty() {
         report_no_instance(diagnoser, destination, addresses, outside_mesh.first().copied(), findings);
+    }
+}
+
+/// Names a registered address, with which the operator can compare a wrong one.
+fn describe_listed(diagnoser: &Diagnoser<'_>, service: &Name) -> String {
+    let listed = "the source's --upstream has fixed addresses, so it does not use the catalog";
+    let instances = list_instances(&diagnoser.catalog, service);
+
+    match instances.iter().find_map(|instance| Some((instance.mesh_address.as_ref()?, &instance.node))) {
+        Some((address, node)) => format!("{listed}, in which {service} has the address {address} on {node}"),
+        None => listed.into(),
     }
 }
 
@@ -138,28 +152,31 @@ fn report_no_instance(
         return;
     }
 
+    let message = format!("the catalog has no instance of {service}");
+    if let Some(locations) = destination.exited_everywhere() {
+        findings
+            .add(Step::Discovery, Failed, "no_instance", format!("{message}, because its proxy {locations} has exited"))
+            .advise("start that proxy again, unless it is restarting");
+        return;
+    }
+
     let running = destination.proxies().next();
-    let (reason, advice) = if let Some(places) = destination.exited_everywhere() {
-        (format!(", because its proxy {places} has exited"), "start that proxy again")
-    } else if let Some(instance) = outside_mesh {
+    let (reason, advice) = if let Some(instance) = outside_mesh {
         (
             format!(" that accepts mTLS; {} on {} has no sidecar", instance.id, instance.node),
             "register a sidecar for it",
         )
     } else if let Some((holder, _)) = running {
         (
-            format!("; its proxy {} runs, but is not registered", holder.place),
+            format!("; its proxy {} runs, but is not registered", holder.location),
             "start that proxy with --register, or read its log if it has that flag",
         )
     } else {
         (String::new(), "start an instance with a registered proxy")
     };
 
-    findings
-        .add(Step::Discovery, Failed, "no_instance", format!("the catalog has no instance of {service}{reason}"))
-        .advise(advice)
-        .run(format!(
-            "carrack proxy --service {} --listen IP:PORT --to HOST:PORT --register",
-            diagnoser.argument(service)
-        ));
+    findings.add(Step::Discovery, Failed, "no_instance", format!("{message}{reason}")).advise(advice).run(format!(
+        "carrack proxy --service {} --listen IP:PORT --to HOST:PORT --register",
+        diagnoser.argument(service)
+    ));
 }

@@ -9,7 +9,7 @@ use carrack_client::diagnosis::{
 use super::{
     Diagnoser, Side,
     report::{Findings, NewFinding},
-    side::{Holder, list_places},
+    side::{Holder, list_locations},
 };
 
 /// The reason why a holder cannot use its identity.
@@ -37,18 +37,19 @@ pub(super) fn check(diagnoser: &Diagnoser<'_>, side: &Side<'_>, findings: &mut F
 
         // Operators also revoke the certificates of hosts that no longer run the service.
         let status = if holder.proxies().is_empty() { status_if_unserved } else { Failed };
-        let finding = findings.add(Step::Identity, status, code, format!("{service} {} {description}", holder.place));
+        let finding =
+            findings.add(Step::Identity, status, code, format!("{service} {} {description}", holder.location));
         advise(diagnoser, side, finding, *code == "login_refused");
     }
 
-    for (place, proxy) in &side.waiting {
+    for (location, proxy) in &side.waiting {
         let (code, problem) = if proxy.is_login_refused {
             ("login_refused", "is refused its identity")
         } else {
             ("no_certificate", "has not received a certificate")
         };
 
-        let message = format!("the proxy of {service} {place} {problem}: {}", proxy.reason);
+        let message = format!("the proxy of {service} {location} {problem}: {}", proxy.reason);
         advise(
             diagnoser,
             side,
@@ -58,7 +59,7 @@ pub(super) fn check(diagnoser: &Diagnoser<'_>, side: &Side<'_>, findings: &mut F
     }
 
     if !usable.is_empty() {
-        let message = format!("{service} has a valid certificate {}", list_places(usable.into_iter()));
+        let message = format!("{service} has a valid certificate {}", list_locations(usable.into_iter()));
         findings.add(Step::Identity, Passed, "certificate_valid", message);
     } else if side.holders.is_empty() && side.waiting.is_empty() {
         report_missing(diagnoser, side, findings);
@@ -82,7 +83,7 @@ fn advise(diagnoser: &Diagnoser<'_>, side: &Side<'_>, finding: NewFinding<'_>, i
         let rule =
             format!("--method METHOD --selector SELECTOR --bind-type service --bind-name {}", side.service.local());
         finding
-            .advise("create a binding rule that matches the program; if it has logged in before, also delete its token, which `carrack acl token list` shows")
+            .advise("create a binding rule whose selector matches the program, such as `unix.user == USER and node.name == HOST`; a program that has logged in also needs its token deleted")
             .run(format!("carrack acl binding-rule create {rule}"));
     } else if diagnoser.state.cluster().is_halted() {
         finding
@@ -92,7 +93,7 @@ fn advise(diagnoser: &Diagnoser<'_>, side: &Side<'_>, finding: NewFinding<'_>, i
             .run("carrack ca unhalt".into());
     } else {
         finding
-            .advise("an agent replaces the certificate as soon as it can, so check the agent and the servers; any other program must request a new one")
+            .advise("an agent replaces the certificate within a minute, and if not, check the agent and the servers; any other program must request a new one")
             .run("carrack status".into());
     }
 }

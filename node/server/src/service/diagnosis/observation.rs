@@ -17,7 +17,7 @@ use super::{
     Diagnoser, Side,
     authorization::{decide_port, matching_intentions},
     report::Findings,
-    side::{Holder, NoReport, format_age, list_places},
+    side::{Holder, format_age},
 };
 
 /// A failure that continues is never reported as older than this.
@@ -54,7 +54,7 @@ fn check_current_state(side: &Side<'_>, findings: &mut Findings) -> FindingStatu
         for (holder, upstream) in
             side.upstreams().filter(|(_, upstream)| !upstream.service.is_empty() && !upstream.problem.is_empty())
         {
-            let message = format!("{service} {} has no address to connect to: {}", holder.place, upstream.problem);
+            let message = format!("{service} {} has no address to connect to: {}", holder.location, upstream.problem);
             findings.add(Step::Observation, Failed, cause_name(Cause::NoInstance), message);
             worst = Failed;
         }
@@ -68,7 +68,7 @@ fn check_current_state(side: &Side<'_>, findings: &mut Findings) -> FindingStatu
     for (holder, proxy) in side.proxies().filter(|(_, proxy)| !proxy.down_application.is_empty()) {
         let message = format!(
             "the application of {service} {} does not accept connections at {}",
-            holder.place, proxy.down_application
+            holder.location, proxy.down_application
         );
         findings
             .add(Step::Observation, status, cause_name(Cause::ApplicationDown), message)
@@ -85,50 +85,16 @@ fn check_coverage(diagnoser: &Diagnoser<'_>, side: &Side<'_>, findings: &mut Fin
     let mut worst = Passed;
 
     for holder in side.holders.iter().filter(|holder| !holder.has_exited()) {
-        let place = &holder.place;
-        let (status, code, message) = match &holder.report {
-            Ok(report) if report.is_truncated => (
-                Unknown,
-                "not_reported",
-                format!("the report of {service} {place} is incomplete, because many of its pairs fail"),
-            ),
-            Ok(report) if report.proxies.is_empty() => {
-                let reason = "it uses Envoy, its own TLS, or a proxy or agent before 0.6.0, or it no longer runs there";
-                (Unknown, "not_reported", format!("{service} {place} does not report its failures; {reason}"))
-            }
-            Ok(_) => continue,
-            Err(NoReport::Disconnected) => (
-                Unknown,
-                "agent_disconnected",
-                format!("the agent of {service} {place} {}", holder.disconnection(diagnoser)),
-            ),
-            Err(NoReport::Server(reason)) => {
-                (Unknown, "server_unreachable", format!("cannot read the report of {service} {place} from {reason}"))
-            }
-            // Operators also fetch a service's certificate for a test.
-            Err(NoReport::NoAgent) => {
-                let status = if has_proxy { Note } else { Unknown };
-                (status, "not_reported", format!("{service} {place} has no agent, so it does not report its failures"))
-            }
-        };
+        // Operators also fetch a service's certificate for a test.
+        let status = if has_proxy && holder.agent.is_none() { Note } else { Unknown };
 
-        let finding = findings.add(Step::Observation, status, code, message);
-        if code == "agent_disconnected" {
-            finding
-                .advise("start the agent; if its host is gone, dismiss it with `carrack ca dismiss`")
-                .run("carrack status".into());
+        if holder.report_if_silent(diagnoser, service, Step::Observation, status, findings) {
+            worst = worst.min(status);
         }
-        worst = worst.min(status);
     }
 
     if !has_proxy && worst >= Passed {
-        let places = list_places(side.holders.iter());
-        findings.add(
-            Step::Observation,
-            Unknown,
-            "not_reported",
-            format!("no proxy of {service} is running {places}").trim_end().into(),
-        );
+        findings.add(Step::Observation, Unknown, "not_reported", format!("no proxy of {service} is running"));
         worst = Unknown;
     }
     worst
@@ -150,20 +116,33 @@ impl ObservedFailure<'_, '_> {
 
         let cause = self.failure.cause();
         let age = Duration::from_millis(self.failure.age_ms);
-        let (service, place) = (self.side.service, &self.holder.place);
+        let service = self.side.service;
+        let location = &self.holder.location;
         let message = format!(
-            "{} ago, {service} {place} {}: {}",
+            "{} ago, {service} {location} {}: {}",
             format_age(age),
             describe(cause, self.side.role),
             self.failure.detail
         );
 
-        if self.last_change_age().is_some_and(|change_age| change_age < age) {
+        let has_changed = self.last_change_age().is_some_and(|change_age| change_age < age);
+        if self.is_allowed_now(findings) {
+            // The destination can disagree with the servers, for example if its agent has outdated intentions.
+            if has_changed || age >= CONTINUING_AGE_MAX {
+                return Note;
+            }
+
+            let message = format!("{message}; the intentions allow it now, so check again in a few seconds");
+            findings.add(Step::Observation, Unknown, "failure_before_change", message);
+            return Unknown;
+        }
+
+        if has_changed {
             // Instances that change all the time must not hide a failure that continues.
             let (status, outlook) = if age < CONTINUING_AGE_MAX {
-                (Unknown, "a proxy or an intention has just changed, so check again in a few seconds")
+                (Unknown, "a proxy, a certificate or an intention has just changed, so check again in a few seconds")
             } else {
-                (Note, "a proxy or an intention has changed since, and no failure has followed")
+                (Note, "a proxy, a certificate or an intention has changed since, and no failure has followed")
             };
             findings.add(Step::Observation, status, "failure_before_change", format!("{message}; {outlook}"));
             return status;
@@ -186,7 +165,7 @@ impl ObservedFailure<'_, '_> {
         Failed
     }
 
-    /// Returns whether another finding tells if this failure continues.
+    /// Returns whether another finding shows whether this failure continues.
     fn is_covered_by_state(&self, findings: &Findings) -> bool {
         let cause = self.failure.cause();
         let is_transparent = self.holder.proxies().iter().any(|proxy| proxy.is_transparent);
@@ -196,27 +175,41 @@ impl ObservedFailure<'_, '_> {
             return (cause == Cause::NoInstance && !is_transparent) || (is_refusal && self.peer.has_failures);
         }
 
-        let port = u16::try_from(self.failure.port).ok().and_then(NonZeroU16::new);
-        if self.diagnoser.connection.port.is_some_and(|requested| port.is_some_and(|port| port != requested)) {
+        // The caller has named another port or request, which the step Authorization checks.
+        let has_request = self.diagnoser.connection.request.is_some();
+        if let (Some(requested), Some(port)) = (self.diagnoser.connection.port, self.port())
+            && port != requested
+        {
             return true;
         }
 
         match cause {
             Cause::ApplicationDown => !is_transparent,
-            Cause::Denied | Cause::DeniedRequest => self.is_decided_again(port, findings),
+            Cause::Denied | Cause::DeniedRequest => {
+                let is_permissive = self.decide_again(findings) == Some(false)
+                    && findings.status_of(Step::Authorization) == Some(Passed);
+                is_permissive || (cause == Cause::DeniedRequest && has_request)
+            }
             _ => false,
         }
     }
 
-    /// The step Authorization repeats a denial's decision, except for HTTP rules without a request to check.
-    fn is_decided_again(&self, port: Option<NonZeroU16>, findings: &Findings) -> bool {
-        if findings.status_of(Step::Authorization) == Some(Unknown) {
-            return false;
-        }
+    fn is_allowed_now(&self, findings: &Findings) -> bool {
+        let is_denial = matches!(self.failure.cause(), Cause::Denied | Cause::DeniedRequest);
+        is_denial && self.side.role == Role::Destination && self.decide_again(findings) == Some(true)
+    }
 
-        let decision = decide_port(self.diagnoser, &matching_intentions(self.diagnoser), port);
-        let has_request = self.diagnoser.connection.request.is_some() && self.failure.cause() == Cause::DeniedRequest;
-        has_request || !matches!(decision.decider, Decider::L7(..))
+    /// Returns whether the intentions now allow the failed connection, or `None` if that depends on the request.
+    fn decide_again(&self, findings: &Findings) -> Option<bool> {
+        let decision = decide_port(self.diagnoser, &matching_intentions(self.diagnoser), self.port());
+        if findings.status_of(Step::Authorization) == Some(Unknown) || matches!(decision.decider, Decider::L7(..)) {
+            return None;
+        }
+        Some(decision.is_allowed)
+    }
+
+    fn port(&self) -> Option<NonZeroU16> {
+        u16::try_from(self.failure.port).ok().and_then(NonZeroU16::new)
     }
 
     fn last_change_age(&self) -> Option<Duration> {
@@ -265,14 +258,16 @@ const fn advice(cause: Cause) -> &'static str {
             "if the request is wanted, add a rule for it with `carrack intention create --permissions FILE`"
         }
         Cause::CertificateRejected => {
-            "check that the address belongs to the destination, and that the peer has a valid certificate"
+            "if the peer is another service, correct the address in the source's --upstream; otherwise, the peer needs a new certificate"
         }
         Cause::Undecided => "read that agent's log, and check its connection to the servers",
         Cause::ApplicationDown => "start the application, or correct the address to which its proxy forwards",
         Cause::ServerError => "the mesh delivers the requests, so read the application's log",
         Cause::InvalidRequest => "check that the client sends HTTP without TLS, or remove the port from --http-port",
         Cause::NoInstance => "check the Kubernetes watch with `carrack status`",
-        Cause::Unreachable => "check the address, the destination's proxy and any gateway or firewall between them",
+        Cause::Unreachable => {
+            "check the address, the destination's proxy and agent, and any firewall, gateway or gateway route between them"
+        }
         Cause::NoRoute => "add a route for that name to the gateway's route file, and send the gateway SIGHUP",
         Cause::Handshake => {
             "check that the address is the destination's proxy and not its application, and read that proxy's log"

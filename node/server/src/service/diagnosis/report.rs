@@ -22,7 +22,7 @@ impl NewFinding<'_> {
         self
     }
 
-    /// An operator runs `command`, so it must never contain a text from an agent's report.
+    /// An operator runs `command`, so it must never contain a string from an agent's report.
     pub(super) fn run(self, command: String) {
         self.0.command = Some(command);
     }
@@ -39,18 +39,18 @@ impl Findings {
         self.0.iter().filter(|finding| finding.step == step).map(|finding| finding.status).min()
     }
 
-    /// Adds the findings of another datacenter, for the steps that `is_relevant` accepts.
-    pub(super) fn add_remote(&mut self, remote: Diagnosis, datacenter: &Name, is_relevant: impl Fn(Step) -> bool) {
-        let findings = remote.steps.into_iter().flat_map(|step| step.findings).take(REMOTE_MAX);
+    /// Adds the findings of one side. `remote` is their datacenter, unless it is this one.
+    pub(super) fn add_steps(&mut self, steps: Vec<DiagnosisStep>, remote: Option<&Name>) {
+        for mut finding in steps.into_iter().flat_map(|step| step.findings).take(REMOTE_MAX) {
+            if let Some(datacenter) = remote {
+                if !finding.message.split(' ').any(|word| word == datacenter.as_str()) {
+                    finding.message = format!("in {datacenter}, {}", finding.message);
+                }
 
-        for mut finding in findings.filter(|finding| is_relevant(finding.step)) {
-            if !finding.message.contains(&format!(" in {datacenter}")) {
-                finding.message = format!("in {datacenter}, {}", finding.message);
+                // A compromised datacenter must not be able to suggest an arbitrary shell command.
+                let command = finding.command.take().filter(|command| is_plain_command(command));
+                finding.command = command.map(|command| format!("{command} --dc {datacenter}"));
             }
-
-            // A compromised datacenter must not be able to suggest an arbitrary shell command.
-            let command = finding.command.take().filter(|command| is_plain_command(command));
-            finding.command = command.map(|command| format!("{command} --dc {datacenter}"));
             self.0.push(finding);
         }
     }
@@ -70,7 +70,7 @@ impl Findings {
             status: cause.map_or(FindingStatus::Passed, |cause| cause.status),
             cause: cause.cloned(),
             steps,
-            destination_summary: None,
+            summary: None,
         }
     }
 }
@@ -98,7 +98,7 @@ fn summarize(step: Step, all: &[Finding]) -> DiagnosisStep {
     }
 
     if omitted > 0 {
-        let message = format!("{omitted} similar findings are omitted");
+        let message = format!("and {omitted} more");
         findings.push(Finding {
             step,
             status: FindingStatus::Note,

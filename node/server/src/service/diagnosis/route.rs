@@ -11,7 +11,7 @@ use carrack_client::diagnosis::{
 };
 use carrack_proto::traffic::ProxyStatus;
 
-use super::{Diagnoser, Side, report::Findings, side::list_places};
+use super::{Diagnoser, Side, report::Findings, side::list_locations};
 
 /// `destination` is `None` if it is in another datacenter.
 pub(super) fn check_source(
@@ -25,9 +25,11 @@ pub(super) fn check_source(
         return;
     }
 
-    let (service, target) = (source.service, &diagnoser.connection.destination);
+    let service = source.service;
+    let target = &diagnoser.connection.destination;
     if let Some((holder, upstream)) = source.upstreams_to(datacenter).next() {
-        let message = format!("the proxy of {service} {} has an upstream for {target} in {datacenter}", holder.place);
+        let message =
+            format!("the proxy of {service} {} has an upstream for {target} in {datacenter}", holder.location);
         findings.add(Step::Route, Passed, "upstream_configured", message);
 
         if upstream.datacenters.len() > 1 {
@@ -46,19 +48,27 @@ pub(super) fn check_source(
 
     if let Some((holder, query)) = source.upstreams().find(|(_, upstream)| upstream.service.is_empty()) {
         let message =
-            format!("the upstream {} of {service} {} does not work: {}", query.name, holder.place, query.problem);
+            format!("the upstream {} of {service} {} does not work: {}", query.name, holder.location, query.problem);
         findings
             .add(Step::Route, Failed, "query_unusable", message)
             .advise("create the prepared query, or correct its name");
         return;
     }
 
-    let has_more = source.proxies().any(|(_, proxy)| proxy.has_more_upstreams);
-    let has_unreported = source
+    // Any host without a report may have the upstream.
+    let mut is_unknown = false;
+    for holder in source
         .holders
         .iter()
-        .any(|holder| holder.agent.is_some() && holder.proxies().is_empty() && !holder.has_exited());
-    if source.proxies().next().is_none() || has_more || has_unreported {
+        .filter(|holder| holder.agent.is_some() && holder.proxies().is_empty() && !holder.has_exited())
+    {
+        is_unknown |= holder.report_if_silent(diagnoser, service, Step::Route, Unknown, findings);
+    }
+    if is_unknown {
+        return;
+    }
+
+    if source.proxies().next().is_none() || source.proxies().any(|(_, proxy)| proxy.has_more_upstreams) {
         findings.add(
             Step::Route,
             Unknown,
@@ -68,7 +78,7 @@ pub(super) fn check_source(
         return;
     }
 
-    let places = list_places(source.proxies().map(|(holder, _)| holder));
+    let locations = list_locations(source.proxies().map(|(holder, _)| holder));
     let suffix = if destination.is_some() { String::new() } else { format!("@{datacenter}/catalog") };
     let [service_argument, target_argument] = [service, target].map(|name| diagnoser.argument(name));
     findings
@@ -76,14 +86,15 @@ pub(super) fn check_source(
             Step::Route,
             Failed,
             "no_upstream",
-            format!("the proxy of {service} {places} has no upstream for {target} in {datacenter}"),
+            format!("the proxy of {service} {locations} has no upstream for {target} in {datacenter}"),
         )
         .advise("add the upstream to that proxy's flags or registration, unless the application uses mTLS itself")
         .run(format!("carrack proxy --service {service_argument} --upstream {target_argument}=127.0.0.1:PORT{suffix}"));
 }
 
 fn check_transparent(source: &Side<'_>, destination: &Side<'_>, findings: &mut Findings) {
-    let (service, target) = (source.service, destination.service);
+    let service = source.service;
+    let target = destination.service;
 
     if destination.proxies().any(|(_, proxy)| proxy.is_transparent) {
         findings.add(Step::Route, Passed, "transparent", format!("{service} and {target} both have transparent pods"));
@@ -117,13 +128,13 @@ pub(super) fn check_destination(diagnoser: &Diagnoser<'_>, destination: &Side<'_
         && !inbound.is_empty()
         && !inbound.iter().any(|(_, proxy)| serves_port(proxy))
     {
-        let places = list_places(inbound.iter().map(|(holder, _)| *holder));
+        let locations = list_locations(inbound.iter().map(|(holder, _)| *holder));
         findings
             .add(
                 Step::Route,
                 Failed,
                 "port_not_served",
-                format!("the proxy of {service} {places} does not forward to the port {port}"),
+                format!("the proxy of {service} {locations} does not forward to the port {port}"),
             )
             .advise("name the application's own port, which is the one in the proxy's --to");
     }
@@ -132,11 +143,11 @@ pub(super) fn check_destination(diagnoser: &Diagnoser<'_>, destination: &Side<'_
 /// Reports a side none of whose proxies is running and listening. Returns whether it did.
 fn report_stopped(side: &Side<'_>, findings: &mut Findings) -> bool {
     let service = side.service;
-    if let Some(places) = side.exited_everywhere() {
-        let message = format!("the proxy of {service} {places} has exited");
+    if let Some(locations) = side.exited_everywhere() {
+        let message = format!("the proxy of {service} {locations} has exited");
         findings
             .add(Step::Route, Failed, "proxy_exited", message)
-            .advise("start it again; its log shows why it has exited");
+            .advise("start it again, unless it is restarting; if its process still exists, it has stopped responding");
         return true;
     }
 
@@ -145,7 +156,7 @@ fn report_stopped(side: &Side<'_>, findings: &mut Findings) -> bool {
         return false;
     }
 
-    let message = format!("the proxy of {service} {} has not started: {}", holder.place, proxy.start_problem);
+    let message = format!("the proxy of {service} {} has not started: {}", holder.location, proxy.start_problem);
     findings.add(Step::Route, Failed, "proxy_not_started", message).advise("read its log");
     true
 }

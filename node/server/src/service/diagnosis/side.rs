@@ -1,4 +1,4 @@
-//! Collects the holders of one service's certificates, with what their agents report.
+//! Collects the holders of one service's certificates, and their agents' reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +42,7 @@ pub struct Side<'a> {
 /// A host, a pod or a program that has a certificate of the service.
 pub(super) struct Holder<'a> {
     /// Follows the service's name in a message, as in "web on the host n1".
-    pub(super) place: String,
+    pub(super) location: String,
     pub(super) agent: Option<&'a Name>,
     pub(super) party: Option<&'a PartyRecord>,
     /// The certificates that have not been replaced.
@@ -100,9 +100,9 @@ impl<'a> Side<'a> {
                 (Some(None), None) => Err(NoReport::Disconnected),
             };
 
-            let mut holder = Holder { place: describe_holder(state, id), agent, party, leaves, report };
+            let mut holder = Holder { location: describe_holder(state, id), agent, party, leaves, report };
             let waiting = holder.report.as_mut().map(|report| std::mem::take(&mut report.waiting)).unwrap_or_default();
-            side.waiting.extend(waiting.into_iter().map(|proxy| (holder.place.clone(), proxy)));
+            side.waiting.extend(waiting.into_iter().map(|proxy| (holder.location.clone(), proxy)));
 
             if holder.is_present(state) {
                 side.holders.push(holder);
@@ -113,8 +113,8 @@ impl<'a> Side<'a> {
         if authorizer.operator_read() {
             for (agent, report) in reports {
                 let Ok(agent) = Name::parse("node name", &agent) else { continue };
-                let place = describe_holder(state, &HolderId::Agent(agent));
-                side.waiting.extend(report.waiting.into_iter().map(|proxy| (place.clone(), proxy)));
+                let location = describe_holder(state, &HolderId::Agent(agent));
+                side.waiting.extend(report.waiting.into_iter().map(|proxy| (location.clone(), proxy)));
             }
         }
         side
@@ -145,6 +145,8 @@ impl<'a> Side<'a> {
             change_age_ms: self.proxies().map(|(_, proxy)| proxy.change_age_ms).min(),
             has_failures: reports.any(|report| !report.failures.is_empty()),
             is_disconnected: self.holders.iter().all(|holder| matches!(holder.report, Err(NoReport::Disconnected))),
+            // It depends on the destination's datacenter, which the caller knows.
+            has_fixed_addresses: false,
         }
     }
 
@@ -173,13 +175,14 @@ impl<'a> Side<'a> {
     /// Returns the holders whose proxy has exited, if nothing else serves the service.
     pub(super) fn exited_everywhere(&self) -> Option<String> {
         let has_exited = !self.holders.is_empty() && self.holders.iter().all(Holder::has_exited);
-        has_exited.then(|| list_places(self.holders.iter()))
+        has_exited.then(|| list_locations(self.holders.iter()))
     }
 
     /// Records an unknown step if the caller may not read this side. Returns whether it did.
     pub(super) fn report_if_unreadable(&self, step: Step, findings: &mut Findings) -> bool {
         if !self.is_readable {
-            let (service, namespace) = (self.service, self.service.namespace());
+            let service = self.service;
+            let namespace = self.service.namespace();
             let message = format!("checking {service} needs operator:read, or acl:write in the namespace {namespace}");
             findings.add(step, FindingStatus::Unknown, "not_permitted", message);
         }
@@ -211,12 +214,46 @@ impl<'a> Holder<'a> {
         self.proxies().iter().filter_map(find).collect()
     }
 
-    /// Describes for how long the agent has been disconnected.
-    pub(super) fn disconnection(&self, diagnoser: &Diagnoser<'_>) -> String {
-        match self.party.and_then(|party| party.disconnected_for(diagnoser.context.now())) {
-            Some(duration) => format!("has been disconnected from the servers for {}", format_age(duration)),
-            None => "is not connected to a server".into(),
-        }
+    /// Records why the holder's report is missing or incomplete. Returns whether it is.
+    pub(super) fn report_if_silent(
+        &self,
+        diagnoser: &Diagnoser<'_>,
+        service: &Name,
+        step: Step,
+        status: FindingStatus,
+        findings: &mut Findings,
+    ) -> bool {
+        let holder = format!("{service} {}", self.location);
+        let (code, message) = match &self.report {
+            Ok(report) if report.is_truncated => {
+                ("not_reported", format!("the report of {holder} is incomplete, because many of its pairs fail"))
+            }
+            Ok(report) if report.proxies.is_empty() => {
+                let reason = "it uses Envoy, its own TLS, or a proxy or agent before 0.6.0, or it does not run there";
+                ("not_reported", format!("{holder} does not report its state; {reason}"))
+            }
+            Ok(_) => return false,
+            Err(NoReport::NoAgent) => {
+                ("not_reported", format!("{holder} has no agent, so it does not report its state"))
+            }
+            Err(NoReport::Server(reason)) => {
+                ("server_unreachable", format!("cannot read the report of {holder} from {reason}"))
+            }
+            Err(NoReport::Disconnected) => {
+                let duration = self.party.and_then(|party| party.disconnected_for(diagnoser.context.now()));
+                let since =
+                    duration.map(|duration| format!(", and has been for {}", format_age(duration))).unwrap_or_default();
+
+                findings
+                    .add(step, status, "agent_disconnected", format!("the agent of {holder} is disconnected{since}"))
+                    .advise("start the agent; if its host is destroyed, dismiss it with `carrack ca dismiss`")
+                    .run("carrack status".into());
+                return true;
+            }
+        };
+
+        findings.add(step, status, code, message);
+        true
     }
 
     /// A host that has left, or that an operator has dismissed, keeps its certificates until they expire.
@@ -238,12 +275,12 @@ pub(super) fn default_summary(state: &State) -> SideSummary {
     SideSummary { roots: Vec::from_iter(roots), ..SideSummary::default() }
 }
 
-pub(super) fn list_places<'h>(holders: impl Iterator<Item = &'h Holder<'h>>) -> String {
-    let mut places = Vec::from_iter(holders.map(|holder| holder.place.as_str()));
-    places.dedup();
+pub(super) fn list_locations<'h>(holders: impl Iterator<Item = &'h Holder<'h>>) -> String {
+    let mut locations = Vec::from_iter(holders.map(|holder| holder.location.as_str()));
+    locations.dedup();
 
-    let others = places.split_off(places.len().min(NAMED_MAX)).len();
-    if others > 0 { format!("{} and {others} more", places.join(", ")) } else { places.join(", ") }
+    let others = locations.split_off(locations.len().min(NAMED_MAX)).len();
+    if others > 0 { format!("{} and {others} more", locations.join(", ")) } else { locations.join(", ") }
 }
 
 pub(super) fn format_age(age: Duration) -> String {

@@ -10,7 +10,7 @@ use carrack_client::diagnosis::{
     SideSummary, Step,
 };
 
-use super::{Diagnoser, Side, report::Findings, side::list_places};
+use super::{Diagnoser, Side, report::Findings, side::list_locations};
 use crate::service::compromise::exposure::key_id;
 
 /// Maximum number of programs without an agent that are checked.
@@ -18,7 +18,7 @@ const PROGRAMS_MAX: usize = 10_000;
 
 /// A host or a program that verifies peers for the service.
 struct Verifier<'a> {
-    place: String,
+    location: String,
     party: &'a PartyRecord,
     /// A proxy has each root that its agent has received, whatever the host's other programs have loaded.
     is_proxy: bool,
@@ -34,7 +34,8 @@ pub(super) fn check(diagnoser: &Diagnoser<'_>, side: &Side<'_>, peer: &SideSumma
     let service = side.service;
     let verifiers = find_verifiers(diagnoser, side);
     let parse = |ids: &[String]| Vec::from_iter(ids.iter().filter_map(|id| key_id("key", id).ok()));
-    let (roots, issuers) = (parse(&peer.roots), parse(&peer.issuers));
+    let roots = parse(&peer.roots);
+    let issuers = parse(&peer.issuers);
 
     let mut has_fault = false;
     for verifier in &verifiers {
@@ -48,13 +49,13 @@ pub(super) fn check(diagnoser: &Diagnoser<'_>, side: &Side<'_>, peer: &SideSumma
 
         let is_disconnected = verifier.party.disconnected_for(diagnoser.context.now()).is_some();
         let advice = if is_disconnected {
-            "it is disconnected from the servers, so start or reconnect its agent or its `carrack leaf get --renew`; if the host is gone, dismiss it with `carrack ca dismiss`"
+            "it is disconnected from the servers, so start or reconnect its agent or its `carrack leaf get --renew`; if the host is destroyed, dismiss it with `carrack ca dismiss`"
         } else {
             "reload the program that reads its certificate files, and check its reload hook"
         };
 
         let message =
-            format!("{service} {} has not loaded {missing}, so it rejects its peer's certificate", verifier.place);
+            format!("{service} {} has not loaded {missing}, so it rejects its peer's certificate", verifier.location);
         findings.add(Step::Trust, Failed, code, message).advise(advice).run("carrack status".into());
         has_fault = true;
     }
@@ -74,10 +75,15 @@ pub(super) fn check(diagnoser: &Diagnoser<'_>, side: &Side<'_>, peer: &SideSumma
         // Operators also fetch a service's certificate for a test.
         let status = if verifiers.is_empty() { Unknown } else { Note };
         let message =
-            format!("{service} {} does not report which roots it has loaded", list_places(unreported.into_iter()));
+            format!("{service} {} does not report which roots it has loaded", list_locations(unreported.into_iter()));
         findings.add(Step::Trust, status, "not_reported", message);
     } else if verifiers.is_empty() {
-        findings.add(Step::Trust, Unknown, "not_reported", format!("no host is known to run {service}"));
+        findings.add(
+            Step::Trust,
+            Unknown,
+            "not_reported",
+            format!("{service} has no running proxy or program whose roots could be checked"),
+        );
     }
 }
 
@@ -86,8 +92,9 @@ fn find_verifiers<'a>(diagnoser: &Diagnoser<'a>, side: &Side<'a>) -> Vec<Verifie
 
     for holder in side.holders.iter().filter(|holder| !holder.has_exited()) {
         let (Some(agent), Some(party)) = (holder.agent, holder.party) else { continue };
-        let (place, is_proxy) = (holder.place.clone(), !holder.proxies().is_empty());
-        verifiers.push(Verifier { place, party, is_proxy, subscriber_prefix: SubscriberId::for_agent(agent, "") });
+        let location = holder.location.clone();
+        let is_proxy = !holder.proxies().is_empty();
+        verifiers.push(Verifier { location, party, is_proxy, subscriber_prefix: SubscriberId::for_agent(agent, "") });
     }
 
     let prefix = SubscriberId::for_service(side.service, "");
@@ -95,7 +102,7 @@ fn find_verifiers<'a>(diagnoser: &Diagnoser<'a>, side: &Side<'a>) -> Vec<Verifie
         if !party.is_dismissed {
             let subscriber_prefix = SubscriberId(party.id.to_string().into());
             verifiers.push(Verifier {
-                place: format!("in the program {}", party.id),
+                location: format!("in the program {}", party.id),
                 party,
                 is_proxy: false,
                 subscriber_prefix,

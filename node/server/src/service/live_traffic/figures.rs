@@ -1,14 +1,14 @@
 //! Computes one pair's figures from the counts of its two sides, which have both seen most of the traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::time::Timestamp;
-use carrack_base::live_traffic::{Cause, Counts, Role, cause_name};
+use carrack_base::live_traffic::{Cause, Counts, REPORT_INTERVAL, Role, cause_name};
 use carrack_client::live_traffic::{EdgeHealth, LiveEdge, TrafficMinute};
 use carrack_proto::traffic::Series;
 
 use super::Gaps;
-use crate::agent_feed::live_traffic::{MINUTE, MINUTES};
+use crate::agent_feed::live_traffic::{MINUTE, MINUTES, WINDOW};
 
 const HEALTHY_SUCCESS_RATE_MIN: f64 = 0.99;
 const FAILING_SUCCESS_RATE_MAX: f64 = 0.5;
@@ -30,7 +30,8 @@ impl BothSides {
 
     /// Counts a failure once, although both sides may have reported it.
     pub(super) fn failures_of(&self, cause: Cause) -> u64 {
-        let (source, destination) = (self.source.failures_of(cause), self.destination.failures_of(cause));
+        let source = self.source.failures_of(cause);
+        let destination = self.destination.failures_of(cause);
         if cause != Cause::Reset {
             return source.max(destination).into();
         }
@@ -68,8 +69,8 @@ const fn is_of_request(cause: Cause) -> bool {
 pub(super) struct EdgeCounts {
     pub(super) is_plaintext: bool,
     pub(super) window: BothSides,
-    /// The time that the window's counts cover.
-    window_seconds: u64,
+    /// The ages of the window's reports, in seconds.
+    report_ages: BTreeSet<u64>,
     /// The current minute comes first.
     minutes: [BothSides; MINUTES],
     /// The earliest last report of an agent that is disconnected now.
@@ -79,7 +80,7 @@ pub(super) struct EdgeCounts {
 impl EdgeCounts {
     pub(super) fn add(&mut self, role: Role, series: &Series, silent_since: Option<Timestamp>) {
         self.window.add(role, &series.window.as_ref().map(Counts::from_wire).unwrap_or_default());
-        self.window_seconds = self.window_seconds.max(series.window_seconds);
+        self.report_ages.extend(&series.report_ages);
         self.silent_since = self.silent_since.into_iter().chain(silent_since).min();
 
         for (distance, counts) in &series.minutes {
@@ -125,13 +126,23 @@ impl EdgeCounts {
 
         LiveEdge {
             health: health(total, failed, success_rate.is_some() && !is_incomplete),
-            rate: Some(total as f64 / self.window_seconds.max(1) as f64),
+            rate: (!is_incomplete).then(|| total as f64 / self.covered_seconds() as f64),
             success_rate,
             latency_p50_ms: timed.latency_ms(0.5),
             latency_p99_ms: timed.latency_ms(0.99),
             open_connections: (destination.unobserved == 0 || source.connections > 0)
                 .then(|| source.open.max(destination.open).into()),
             ..edge
+        }
+    }
+
+    /// Traffic that has started within the window covers only a part of it. Its rate would otherwise be too low.
+    fn covered_seconds(&self) -> u64 {
+        let interval = REPORT_INTERVAL.as_secs();
+
+        match (self.report_ages.first(), self.report_ages.last()) {
+            (Some(newest), Some(oldest)) if *newest < interval => (oldest - newest + interval).min(WINDOW.as_secs()),
+            _ => WINDOW.as_secs(),
         }
     }
 
@@ -198,7 +209,7 @@ mod tests {
         let mut merged = EdgeCounts::default();
         for (role, counts) in [(Role::Source, source), (Role::Destination, destination)] {
             let minutes = [(0, counts.to_wire())].into();
-            let series = Series { window: Some(counts.to_wire()), window_seconds: 10, minutes, ..Series::default() };
+            let series = Series { window: Some(counts.to_wire()), report_ages: vec![4], minutes, ..Series::default() };
             merged.add(role, &series, silent_since);
         }
         merged.into_edge(&Gaps::default(), NOW)
@@ -216,6 +227,16 @@ mod tests {
     fn a_connection_that_never_arrives_counts_as_a_failed_request() {
         let edge = edge(counts(31, 0, &[(Cause::Unreachable, 30)]), counts(1, 10, &[]), None);
         assert_eq!((&*edge.unit, edge.success_rate, edge.health), ("requests", Some(0.25), EdgeHealth::Failing));
+    }
+
+    #[test]
+    fn the_rate_stays_the_same_when_an_agent_moves_to_another_server() {
+        let mut merged = EdgeCounts::default();
+        for (requests, report_ages) in [(40, vec![24, 14]), (20, vec![4])] {
+            let series = Series { window: Some(counts(0, requests, &[]).to_wire()), report_ages, ..Series::default() };
+            merged.add(Role::Destination, &series, None);
+        }
+        assert_eq!(merged.into_edge(&Gaps::default(), NOW).rate, Some(2.0));
     }
 
     #[test]

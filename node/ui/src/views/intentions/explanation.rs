@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{Row, UNNAMED, check_destinations, existing, mark_writable, pair, qualified, traffic, without_port};
 use crate::{
     api::Failure,
-    views::{datacenters, services::Scope},
+    views::services::Scope,
     visit::Visit,
 };
 
@@ -41,7 +41,7 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
         Err(failure) => values["diagnosis_error"] = json!(failure.message),
     }
     values["has_pair"] = json!(true);
-    values["destination_datacenter"] = json!(destination_datacenter(visit));
+    values["destination_datacenter"] = json!(visit.field("destination_dc"));
     visit.render("explain.html", values)
 }
 
@@ -50,14 +50,6 @@ fn connection_query<'a>(visit: &'a Visit<'_>) -> Vec<(&'static str, &'a str)> {
     let path = visit.field("path");
     let method = if path.is_empty() { "" } else { visit.field("method") };
     [&pair(visit)[..], &[("path", path), ("method", method)]].concat()
-}
-
-/// If this is empty, the server asks the datacenter in the source's upstream, with the user's token.
-fn destination_datacenter<'a>(visit: &'a Visit<'_>) -> &'a str {
-    match visit.field("destination_dc") {
-        "" if datacenters::can_expose_token(visit) => visit.datacenter(),
-        selected => selected,
-    }
 }
 
 /// Returns `None` unless both ends are services of this trust domain.
@@ -73,7 +65,7 @@ async fn diagnose(visit: &Visit<'_>) -> Result<Option<Diagnosis>, Failure> {
     }
 
     let mut query = connection_query(visit);
-    query.extend([("dc", visit.field("dc")), ("destination-dc", destination_datacenter(visit))]);
+    query.extend([("dc", visit.field("dc")), ("destination-dc", visit.field("destination_dc"))]);
     visit.api.gather(&DIAGNOSE_CONNECTION, &query).await.map(Some)
 }
 
