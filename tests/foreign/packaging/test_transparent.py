@@ -223,9 +223,10 @@ assert 'outcome="denied"' in metrics(pod("cart"))
 first_seen = wait_for("the denied client", lambda: last_seen("cart.shop"))
 wait_for("its next denial", lambda: request(pod("cart"), "write:db:5432") and last_seen("cart.shop") != first_seen)
 
-wait_for_diagnosis("cart.shop default.shop:5432", 3, "Authorization fails: the intention * => * denies")
+wait_for_diagnosis("cart.shop db.shop:5432", 3, "Authorization fails: the intention * => * denies")
 wait_for_diagnosis("load.shop cart.shop", 0, "has a valid certificate in the pod shop/cart-")
-wait_for("the denials", lambda: "denied" in live_edges()["cart.shop", "default.shop"]["Failures"])
+wait_for("the denied pair", lambda: ("cart.shop", "db.shop") in live_edges())
+wait_for("its denials", lambda: "denied" in live_edges()["cart.shop", "db.shop"]["Failures"])
 assert live_edges()["load.shop", "cart.shop"]["MTLS"] and not live_edges()["(plaintext)", "frontend.shop"]["MTLS"]
 
 shell("carrack intention create --allow cart.shop default.shop:3306")
