@@ -11,11 +11,7 @@ use carrack_client::{
 use serde_json::{Value, json};
 
 use super::{Row, UNNAMED, check_destinations, existing, mark_writable, pair, qualified, traffic, without_port};
-use crate::{
-    api::Failure,
-    views::services::Scope,
-    visit::Visit,
-};
+use crate::{api::Failure, views::services::Scope, visit::Visit};
 
 pub(crate) fn is_spiffe_id(name: &str) -> bool {
     name.starts_with("spiffe://")
