@@ -113,6 +113,7 @@ impl FindingStatus {
 /// One fact about a step.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
+#[schemars(rename = "DiagnosisFinding")]
 pub struct Finding {
     /// The step that the fact belongs to.
     pub step: Step,

@@ -31,8 +31,8 @@ pub(crate) struct ReportCursor {
     sent_version: u64,
     sent_failures: BTreeSet<(Pair, Cause)>,
     sent_at: Instant,
-    /// The time of the newest failure that was sent.
-    sent_failure_at: Option<Instant>,
+    /// The time of each failure that was sent. Each proxy reports separately, so an older one can arrive after a newer one.
+    sent_failure_times: Vec<Instant>,
 }
 
 impl ReportCursor {
@@ -45,7 +45,7 @@ impl ReportCursor {
             sent_version: 0,
             sent_failures: BTreeSet::new(),
             sent_at: Instant::now(),
-            sent_failure_at: None,
+            sent_failure_times: Vec::new(),
         }
     }
 
@@ -77,8 +77,8 @@ impl ReportCursor {
 
         let version = self.traffic.proxies.lock().version;
         let causes = BTreeSet::from_iter(failures.iter().map(|(pair, failure)| (pair.clone(), failure.cause)));
-        let failure_at = failures.first().map(|(_, failure)| failure.at);
-        let needs_refresh = failure_at > self.sent_failure_at && self.sent_at.elapsed() >= FAILURE_REFRESH_INTERVAL;
+        let times = Vec::from_iter(failures.iter().map(|(_, failure)| failure.at));
+        let needs_refresh = times != self.sent_failure_times && self.sent_at.elapsed() >= FAILURE_REFRESH_INTERVAL;
         if version == self.sent_version && causes == self.sent_failures && !needs_refresh {
             return None;
         }
@@ -86,7 +86,7 @@ impl ReportCursor {
         self.sent_version = version;
         self.sent_failures = causes;
         self.sent_at = Instant::now();
-        self.sent_failure_at = failure_at;
+        self.sent_failure_times = times;
         Some(build_report(&self.traffic, &failures))
     }
 }

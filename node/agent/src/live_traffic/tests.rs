@@ -105,6 +105,28 @@ async fn a_stream_sends_only_changes_and_a_new_stream_sends_everything() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failure_is_refreshed_although_another_pair_has_a_newer_one() {
+    let traffic = Arc::<LiveTraffic>::default();
+    let mut cursor = ReportCursor::new(traffic.clone());
+    let failed = |detail| {
+        let last_failure = Some(Failure::new(Cause::ServerError, detail, None));
+        Activity { last_failure, ..Activity::default() }
+    };
+    attempt(&traffic, false).await;
+
+    advance(SECOND).await;
+    let delayed = failed("delayed");
+    advance(SECOND).await;
+    traffic.record(pair("api"), failed("newest"));
+    cursor.next().await;
+
+    traffic.record(pair("web"), delayed);
+    let report = timeout(60 * SECOND, cursor.next()).await.unwrap();
+    let web = report.services.iter().find(|report| report.service == "web").unwrap();
+    assert_eq!(web.failures[0].failure.as_ref().unwrap().detail, "delayed");
+}
+
+#[tokio::test(start_paused = true)]
 async fn undelivered_counts_become_a_gap_that_grows() {
     let traffic = LiveTraffic::default();
     attempt(&traffic, true).await;

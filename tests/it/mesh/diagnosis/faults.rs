@@ -12,7 +12,7 @@ use carrack_tests::{
     wait,
 };
 
-use super::{Diagnoser, HttpInstance, get, step_status, wait_for_status, wait_until_calls_fail};
+use super::{Diagnoser, HttpInstance, step_status, wait_for_status, wait_until_calls_fail};
 
 #[test]
 fn a_denial_names_its_intention_and_the_printed_command_repairs_it() {
@@ -151,7 +151,9 @@ fn http_faults_name_the_port_the_request_or_the_status() {
     wait_for_status(&caller, "/500", Some(500));
     diagnoser.wait_for_fault("server_error", &["web on the host n1", "status 500"]);
 
-    get(caller.address, "/cut");
+    // A client that left first would end the response itself.
+    let mut patient = TcpStream::connect(caller.address).unwrap();
+    patient.write_all(b"GET /cut HTTP/1.1\r\nhost: web\r\n\r\n").unwrap();
     diagnoser.wait_for_fault("server_error", &["before its body was complete"]);
 
     let mut impatient = TcpStream::connect(caller.address).unwrap();
