@@ -77,7 +77,7 @@ enum Benchmark {
     Agents(agents::AgentsArguments),
     /// Raft entries and the issuing rate while many agents acknowledge a new root
     Acknowledgements(acknowledgements::AcknowledgementsArguments),
-    /// The issuing rate and the servers' memory while many agents report their live traffic, and while they are silent
+    /// The issuing rate and the servers' memory while many agents report their live traffic, and while they do not
     Traffic(traffic::TrafficArguments),
     /// Time until many agents have received and acknowledged a new CRL
     Crls(crls::CrlsArguments),

@@ -1,4 +1,4 @@
-//! Measures what the traffic reports of many agents cost: the same agents report in one round, and are silent in the
+//! Measures what the traffic reports of many agents cost: the same agents report in one round, and not in the
 //! next. Each agent holds the certificate of one service, and reports its callers and its upstreams.
 
 use std::{sync::Arc, thread, time::Duration};

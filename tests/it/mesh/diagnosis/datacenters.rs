@@ -23,7 +23,7 @@ fn faults_in_either_datacenter_and_between_them_are_named() {
     let unknown = Diagnoser::new(&dc1.datacenter, "api web --destination-dc dc9").run(&[]);
     assert!(unknown.code == Some(1) && unknown.errors.contains("no datacenter `dc9`"), "{unknown:?}");
 
-    // The secondary gets only the token's digest, so the primary checks a destination of its own for it.
+    // The secondary gets only the token's digest, so the primary checks both sides itself.
     let _local_db = dc1.host.start_instance("db", "primary");
     dc1.datacenter.run("intention create --allow api db");
     let from_secondary = dc2.start_caller("api", "db", "@dc1/catalog");

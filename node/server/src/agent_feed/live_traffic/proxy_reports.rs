@@ -104,7 +104,7 @@ pub(super) fn read(context: &ServerContext, query: &ReportsQuery) -> ReportsResp
     response
 }
 
-/// Keeps what concerns the query's peer, and limits the texts, which a tenant's agent chooses.
+/// Keeps what concerns the query's peer, and truncates the strings, which a tenant's agent chooses.
 fn narrow(context: &ServerContext, mut report: ServiceReport, query: &ReportsQuery) -> ServiceReport {
     let role = if query.is_outbound { Role::Source } else { Role::Destination };
     let is_of_peer = |listed: &PairFailure| {
