@@ -19,7 +19,7 @@ pub mod trust;
 
 pub use chain::{EMPTY_HEAD, link};
 pub(crate) use log::InternedKeys;
-pub use log::{BadIssuance, IssuanceLog, IssuerCounts};
+pub use log::{BadIssuance, IssuanceLog, IssuerCounts, RestoreJob, RestoreJobResult};
 pub use record::{
     BACKDATING, DEADLINE_MAX, Grant, Holder, HolderId, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance,
     IssuanceRecord, RELEASE_BATCH_MAX, Review, SLOT_BYTES_MAX, ServedPod, ServiceAccount,

@@ -2,17 +2,27 @@
 //! the state.
 
 mod file;
+mod loader;
 
-use std::{io, sync::Arc};
+use std::{
+    io::{self, Read, Write},
+    iter,
+    sync::Arc,
+};
 
 use carrack_authority::state::State;
 use carrack_ports::{Files, NewFile, Workers};
+use futures::{StreamExt, stream};
 use openraft::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
 
-use self::file::{CHUNK_BYTES, Reader, Writer};
 pub use self::file::{RECORDS_MAX, SnapshotError, write_in_batches};
+use self::{
+    file::{CHUNK_BYTES, Writer},
+    loader::{LoadedSnapshot, load_chunks},
+};
 use crate::{
     ports::AuditSink,
     type_config::{SnapshotMeta, TypeConfig},
@@ -22,8 +32,10 @@ use crate::{
 const RETAINED_SNAPSHOTS: usize = 2;
 /// File name prefix of snapshots.
 const PREFIX: &str = "snapshot-";
-/// Number of snapshot chunks buffered between the worker thread and the network. It is enough to absorb short stalls on
-/// either side.
+/// The thread name of every worker that reads or writes a snapshot.
+const WORKER: &str = "raft-snapshot";
+/// Number of snapshot chunks buffered between a worker and the network, or between two workers. It is enough to absorb
+/// short stalls on either side.
 const CHUNKS_QUEUED_MAX: usize = 8;
 
 /// openraft's snapshot type with carrack's snapshot data.
@@ -75,7 +87,8 @@ impl Snapshots {
     ) -> Result<(Self, Option<(SnapshotMeta, State)>), SnapshotError> {
         let snapshots = Self { files, workers, current: Arc::default() };
         let files = snapshots.files.clone();
-        let loaded = snapshots.on_worker("raft-snapshot", move || load_newest(&*files)).await??;
+        let workers = snapshots.workers.clone();
+        let loaded = on_worker(&*snapshots.workers, async move { load_newest(&*files, &*workers).await }).await??;
         let Some((name, LoadedSnapshot { meta, state, bytes })) = loaded else { return Ok((snapshots, None)) };
 
         snapshots.set_current(&meta, name, bytes);
@@ -98,8 +111,9 @@ impl Snapshots {
     /// Loads a snapshot file. If the file belongs to another snapshot store, a copy is written to this one.
     pub(crate) async fn load(&self, stored: StoredSnapshot) -> Result<(SnapshotMeta, State), SnapshotError> {
         let is_ours = Arc::ptr_eq(&stored.files, &self.files);
-        let loaded = self.on_worker("raft-snapshot", move || load(&*stored.files, &stored.name)).await??;
-        let LoadedSnapshot { meta, state, .. } = loaded;
+        let workers = self.workers.clone();
+        let loading = async move { load(&*stored.files, &stored.name, &*workers).await };
+        let LoadedSnapshot { meta, state, .. } = on_worker(&*self.workers, loading).await??;
 
         if !is_ours {
             self.builder(meta.clone(), state.clone()).build().await?;
@@ -115,7 +129,7 @@ impl Snapshots {
         let ReceivedSnapshot { meta, state, file, bytes } = received;
         let name = snapshot_file_name(&meta);
         let files = self.files.clone();
-        self.on_worker("raft-snapshot", move || {
+        on_worker(&*self.workers, async move {
             file.commit().map_err(SnapshotError::Io)?;
             delete_old(&*files)
         })
@@ -129,61 +143,45 @@ impl Snapshots {
     pub(crate) fn stream_chunks(&self, stored: StoredSnapshot) -> Result<SnapshotChunks, SnapshotError> {
         let (chunks, queue) = mpsc::channel(CHUNKS_QUEUED_MAX);
         let work = async move {
-            let mut file = match stored.files.open(&stored.name) {
+            let file = match stored.files.open(&stored.name) {
                 Ok(file) => file,
                 Err(error) => return drop(chunks.send(Err(error)).await),
             };
 
-            loop {
-                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-                let read = io::Read::read_to_end(&mut io::Read::take(&mut file, CHUNK_BYTES as u64), &mut chunk);
-                if matches!(read, Ok(0)) {
-                    return;
-                }
-
-                let has_failed = read.is_err();
-                if chunks.send(read.map(|_| chunk)).await.is_err() || has_failed {
+            for chunk in read_chunks(file) {
+                let has_failed = chunk.is_err();
+                if chunks.send(chunk).await.is_err() || has_failed {
                     return;
                 }
             }
         };
 
-        self.workers.run("raft-snapshot", Box::pin(work)).map_err(SnapshotError::Io)?;
+        self.workers.run(WORKER, Box::pin(work)).map_err(SnapshotError::Io)?;
         Ok(queue)
     }
 
     /// Starts a worker that writes and verifies the chunks of an incoming snapshot. The result is sent once the chunk
     /// sender is dropped.
     pub(crate) fn receive(&self, meta: SnapshotMeta) -> Result<SnapshotReceiveChannels, SnapshotError> {
-        let (chunks, mut queue) = mpsc::channel::<Vec<u8>>(CHUNKS_QUEUED_MAX);
+        let (chunks, queue) = mpsc::channel::<Vec<u8>>(CHUNKS_QUEUED_MAX);
         let (done, received) = oneshot::channel();
-        let file = self.files.create(&snapshot_file_name(&meta)).map_err(SnapshotError::Io)?;
+        let mut file = self.files.create(&snapshot_file_name(&meta)).map_err(SnapshotError::Io)?;
+        let workers = self.workers.clone();
 
         let work = async move {
-            let mut reader = Reader::new(Some(file));
-            let mut result = Ok(());
-            while let Some(chunk) = queue.recv().await {
-                result = reader.push_chunk(&chunk);
-                if result.is_err() {
-                    break;
+            let written = ReceiverStream::new(queue).map(|chunk| file.write_all(&chunk).map(|()| chunk));
+            let received = load_chunks(&*workers, written).await.and_then(|loaded| {
+                if loaded.meta != meta {
+                    return Err(SnapshotError::MetadataMismatch);
                 }
-            }
-
-            let bytes = reader.bytes();
-            let received = result.and_then(|()| reader.finish()).and_then(|(found, state, file)| {
-                let file = file.ok_or(SnapshotError::Empty)?;
-                if found == meta {
-                    Ok(ReceivedSnapshot { meta, state, file, bytes })
-                } else {
-                    Err(SnapshotError::MetadataMismatch)
-                }
+                Ok(ReceivedSnapshot { meta, state: loaded.state, file, bytes: loaded.bytes })
             });
 
             // If the transfer was cancelled, dropping the result deletes the temporary file.
             drop(done.send(received));
         };
 
-        self.workers.run("raft-snapshot", Box::pin(work)).map_err(SnapshotError::Io)?;
+        self.workers.run(WORKER, Box::pin(work)).map_err(SnapshotError::Io)?;
         Ok((chunks, received))
     }
 
@@ -201,18 +199,18 @@ impl Snapshots {
         }
         stored
     }
+}
 
-    async fn on_worker<T: Send + 'static>(
-        &self,
-        name: &str,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, SnapshotError> {
-        let (done, result) = oneshot::channel();
-        // The caller may have been cancelled, in which case the result is not needed.
-        let work = async move { drop(done.send(work())) };
-        self.workers.run(name, Box::pin(work)).map_err(SnapshotError::Io)?;
-        result.await.map_err(|_| SnapshotError::WorkerGone)
-    }
+/// Runs `work` on its own worker, and returns its result.
+async fn on_worker<T: Send + 'static>(
+    workers: &dyn Workers,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, SnapshotError> {
+    let (done, result) = oneshot::channel();
+    // The caller may have been cancelled, in which case the result is not needed.
+    let work = async move { drop(done.send(work.await)) };
+    workers.run(WORKER, Box::pin(work)).map_err(SnapshotError::Io)?;
+    result.await.map_err(|_| SnapshotError::WorkerGone)
 }
 
 /// Builds one snapshot.
@@ -249,7 +247,7 @@ impl Builder {
         let name = snapshot_file_name(&meta);
         let file_name = name.clone();
         let workers = self.snapshots.workers.clone();
-        let work = move || {
+        let work = async move {
             workers.lower_priority();
             let mut writer = Writer::new(files.create(&file_name).map_err(SnapshotError::Io)?);
             writer.write(&meta, &state)?;
@@ -258,7 +256,7 @@ impl Builder {
             delete_old(&*files).map(|()| bytes)
         };
 
-        let bytes = self.snapshots.on_worker("raft-snapshot", work).await??;
+        let bytes = on_worker(&*self.snapshots.workers, work).await??;
         let stored = self.snapshots.set_current(&self.meta, name, bytes);
         Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Stored(stored) })
     }
@@ -281,36 +279,30 @@ fn delete_old(files: &dyn Files) -> Result<(), SnapshotError> {
     names[..old].iter().try_for_each(|name| files.remove(name).map_err(SnapshotError::Io))
 }
 
-/// A snapshot loaded from its file.
-#[derive(Debug)]
-struct LoadedSnapshot {
-    meta: SnapshotMeta,
-    state: State,
-    bytes: u64,
-}
-
-fn load_newest(files: &dyn Files) -> Result<Option<(String, LoadedSnapshot)>, SnapshotError> {
+async fn load_newest(
+    files: &dyn Files,
+    workers: &dyn Workers,
+) -> Result<Option<(String, LoadedSnapshot)>, SnapshotError> {
     let Some(name) = names(files)?.pop() else { return Ok(None) };
     let damaged = |source| SnapshotError::File { name: name.clone(), source: Box::new(source) };
-    let loaded = load(files, &name).map_err(damaged)?;
+    let loaded = load(files, &name, workers).await.map_err(damaged)?;
     Ok(Some((name, loaded)))
 }
 
-fn load(files: &dyn Files, name: &str) -> Result<LoadedSnapshot, SnapshotError> {
-    let mut file = files.open(name).map_err(SnapshotError::Io)?;
-    let mut reader = Reader::new(None);
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
-        let length = file.read(&mut chunk).map_err(SnapshotError::Io)?;
-        if length == 0 {
-            break;
-        }
-        reader.push_chunk(&chunk[..length])?;
-    }
+async fn load(files: &dyn Files, name: &str, workers: &dyn Workers) -> Result<LoadedSnapshot, SnapshotError> {
+    let file = files.open(name).map_err(SnapshotError::Io)?;
+    load_chunks(workers, stream::iter(read_chunks(file))).await
+}
 
-    let bytes = reader.bytes();
-    let (meta, state, _) = reader.finish()?;
-    Ok(LoadedSnapshot { meta, state, bytes })
+/// Returns the chunks of a file. The caller must stop at the first error.
+fn read_chunks(mut file: Box<dyn Read + Send>) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    iter::from_fn(move || {
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+        match file.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk) {
+            Ok(0) => None,
+            read => Some(read.map(|_| chunk)),
+        }
+    })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod gone;
 mod release;
 mod restore;
+mod restore_job;
 mod sharing;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -11,6 +12,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use imbl::{OrdMap, OrdSet};
 pub use restore::BadIssuance;
 pub(crate) use restore::InternedKeys;
+pub use restore_job::{RestoreJob, RestoreJobResult};
 
 use super::{
     chain::{EMPTY_HEAD, link},

@@ -45,7 +45,7 @@ fn restore(log: &IssuanceLog) -> Result<IssuanceLog, BadIssuance> {
     let mut keys = InternedKeys::default();
 
     log.after(0).try_for_each(|record| restored.restore(record.clone(), &mut keys))?;
-    restored.build_indexes()?;
+    restored.finish_restore(restored.restore_jobs().into_iter().map(RestoreJob::run))?;
     Ok(restored)
 }
 

@@ -40,7 +40,7 @@ use crate::{
     federation::{Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     issuance::{
-        BadIssuance, IssuanceRecord, ServedPod,
+        BadIssuance, IssuanceRecord, RestoreJob, ServedPod,
         issuer::{Issuer, IssuerRequest},
         service_names::{AssignedNames, ServiceNames},
         trust::{BundleVersion, FederatedBundle, JwtKey},
@@ -362,7 +362,9 @@ impl State {
     pub fn from_records(records: impl IntoIterator<Item = StateRecord>) -> Result<Self, InvalidSnapshot> {
         let mut builder = StateBuilder::default();
         records.into_iter().try_for_each(|record| builder.push(record))?;
-        builder.finish()
+
+        let results = builder.jobs().into_iter().map(RestoreJob::run).collect();
+        builder.finish(results)
     }
 
     /// Like [`Self::to_records`], but omits the issuance records up to `sequence` without reading them.

@@ -215,6 +215,24 @@ fn a_changed_issuance_breaks_the_chain() {
     assert!(matches!(error, InvalidSnapshot::Issuance(BadIssuance::BrokenChain { sequence: 40, .. })));
 }
 
+/// The chain is verified in parts, whose boundaries must leave no link unchecked.
+#[test]
+fn the_first_changed_issuance_is_reported_at_every_position() {
+    for first in 1..=40 {
+        let error = error_after(|record| {
+            if let StateRecord::Issuance(record) = record
+                && record.sequence >= first
+            {
+                record.index += 1;
+            }
+        });
+        assert!(
+            matches!(error, InvalidSnapshot::Issuance(BadIssuance::BrokenChain { sequence, .. }) if sequence == first),
+            "{first}: {error}"
+        );
+    }
+}
+
 #[test]
 fn inconsistent_issuance_records_cause_specific_errors() {
     let error = error_after(|record| {

@@ -1,13 +1,13 @@
 //! The snapshot file format: a header envelope, envelopes with state records, and a trailer envelope with the record
 //! count and a checksum of all preceding bytes.
 //!
-//! The reader accepts chunks of any size, and returns no data until it has verified the whole file.
+//! The reader accepts chunks of any size. Its records are verified only when it has reached the trailer.
 
 use std::io::Write;
 
 use carrack_authority::{
     id::FeatureLevel,
-    state::{InvalidSnapshot, State, StateBuilder, StateRecord},
+    state::{InvalidSnapshot, State, StateRecord},
 };
 use carrack_ports::NewFile;
 use carrack_proto::stored::{
@@ -202,43 +202,24 @@ impl Writer {
     }
 }
 
-/// A fully verified snapshot: its metadata, its state, and the uncommitted file that it was copied to, if any.
-type VerifiedSnapshot = (SnapshotMeta, State, Option<Box<dyn NewFile>>);
-
-/// Parses a snapshot chunk by chunk, and optionally copies it to a file.
+/// Parses a snapshot chunk by chunk.
+#[derive(Default)]
 pub(super) struct Reader {
-    file: Option<Box<dyn NewFile>>,
     pending: Vec<u8>,
     valid_bytes: u64,
     checksum: u32,
     head: Option<SnapshotHead>,
-    state: StateBuilder,
+    decoded: Vec<StateRecord>,
     records: u64,
     has_trailer: bool,
 }
 
 impl Reader {
-    pub(super) fn new(file: Option<Box<dyn NewFile>>) -> Self {
-        Self {
-            file,
-            pending: Vec::new(),
-            valid_bytes: 0,
-            checksum: 0,
-            head: None,
-            state: StateBuilder::default(),
-            records: 0,
-            has_trailer: false,
-        }
-    }
-
     pub(super) fn push_chunk(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
         if self.has_trailer && !chunk.is_empty() {
             return Err(SnapshotError::Trailing);
         }
 
-        if let Some(file) = &mut self.file {
-            file.write_all(chunk).map_err(SnapshotError::Io)?;
-        }
         self.pending.extend_from_slice(chunk);
 
         let mut start = 0;
@@ -261,21 +242,23 @@ impl Reader {
         Ok(())
     }
 
+    /// Returns the records that were decoded since the last call. After an error, these are the records before it.
+    pub(super) fn take_records(&mut self) -> Vec<StateRecord> {
+        std::mem::take(&mut self.decoded)
+    }
+
     /// Returns the number of valid bytes read so far.
     pub(super) fn bytes(&self) -> u64 {
         self.valid_bytes
     }
 
-    /// Checks that the snapshot is complete and returns it.
-    pub(super) fn finish(self) -> Result<VerifiedSnapshot, SnapshotError> {
+    /// Checks that the snapshot is complete, and returns its metadata.
+    pub(super) fn finish(self) -> Result<SnapshotMeta, SnapshotError> {
         let Some(head) = self.head else { return Err(SnapshotError::Empty) };
         if !self.has_trailer {
             return Err(SnapshotError::Truncated { records: self.records });
         }
-
-        let meta = meta_from_head(head)?;
-        let state = self.state.finish().map_err(SnapshotError::Records)?;
-        Ok((meta, state, self.file))
+        meta_from_head(head)
     }
 
     /// Returns the length of the envelope at `start`, or `None` if it has not fully arrived yet.
@@ -298,7 +281,7 @@ impl Reader {
         match stored::decode::<Vec<StateRecord>>(Kind::SnapshotRecords, bytes) {
             Ok(records) => {
                 self.records += records.len() as u64;
-                records.into_iter().try_for_each(|record| self.state.push(record)).map_err(SnapshotError::Records)?;
+                self.decoded.extend(records);
             }
             Err(DecodeError::WrongKind { .. }) => {
                 let end = stored::decode(Kind::SnapshotEnd, bytes).map_err(|source| self.damaged(source))?;

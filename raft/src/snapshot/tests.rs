@@ -95,12 +95,12 @@ async fn truncation_or_corruption_at_any_offset_fails_to_load() {
 
     for offset in 0..good.len() {
         std::fs::write(&path, &good[..offset]).unwrap();
-        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "cut at {offset}");
+        assert!(load(&files, &snapshot_file_name(&meta(7)), &NamedThreads).await.is_err(), "cut at {offset}");
 
         let mut flipped = good.clone();
         flipped[offset] ^= 0x10;
         std::fs::write(&path, &flipped).unwrap();
-        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "flipped at {offset}");
+        assert!(load(&files, &snapshot_file_name(&meta(7)), &NamedThreads).await.is_err(), "flipped at {offset}");
     }
 
     assert!(matches!(open(directory.path()).await, Err(SnapshotError::File { .. })));
@@ -119,13 +119,18 @@ async fn missing_or_duplicated_envelope_fails_to_load() {
     let without = [&good[..head], &good[head + records..]].concat();
     let doubled = [&good[..head + records], &good[head..]].concat();
     let trailing = [&good[..], &good[head..head + records]].concat();
-    let errors = [without, doubled, trailing].map(|bad| {
+    let mut errors = Vec::new();
+    for bad in [without, doubled, trailing] {
         std::fs::write(&path, bad).unwrap();
-        load(&files, &snapshot_file_name(&meta(7))).unwrap_err()
-    });
+        errors.push(load(&files, &snapshot_file_name(&meta(7)), &NamedThreads).await.unwrap_err());
+    }
 
+    // The doubled envelope also contradicts the trailer, but the repeated record comes first in the file.
     assert!(
-        matches!(errors, [SnapshotError::TrailerMismatch { .. }, SnapshotError::Records(_), SnapshotError::Trailing]),
+        matches!(
+            errors[..],
+            [SnapshotError::TrailerMismatch { .. }, SnapshotError::Records(_), SnapshotError::Trailing]
+        ),
         "{errors:?}"
     );
 }

@@ -202,3 +202,24 @@ async fn format_5_secondary_directory_replays_to_the_released_state() {
         "bf34188c7358d75e6fda0944d6a3f9aff3b0e344febe181204839fee2ed49c18"
     );
 }
+
+#[tokio::test]
+async fn a_snapshot_that_is_loaded_on_several_threads_equals_one_that_is_loaded_on_one() {
+    let directory = unpacked(FORMAT_5);
+    let files = Arc::new(Directory::open(directory.path().join("data/snapshots")).unwrap());
+    let (_, loaded) = Snapshots::open(files, Arc::new(NamedThreads)).await.unwrap();
+    let (_, parallel) = loaded.unwrap();
+
+    let sequential = State::from_records(parallel.to_records()).unwrap();
+    assert_eq!(state_digest(&parallel).unwrap(), state_digest(&sequential).unwrap());
+
+    // The digest does not cover the indexes.
+    let log = parallel.issuance().log();
+    assert!(log.after(0).count() > 4, "the hash chain must have several parts");
+    for record in sequential.issuance().log().after(0) {
+        assert_eq!(log.find(&record.issuance.serial), Some(record));
+        if record.superseded_by.is_none() {
+            assert_eq!(log.current_of(&record.issuance.holder, &record.issuance.identity), Some(record));
+        }
+    }
+}

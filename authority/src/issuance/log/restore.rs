@@ -1,5 +1,5 @@
-//! Restores the issuance log from a snapshot. Each record is verified as it arrives, and the large indexes are built
-//! after the last one.
+//! Restores the issuance log from a snapshot. The order of the records is checked as they arrive. The hash chain and
+//! the large indexes are left to [`RestoreJob`](super::RestoreJob)s.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,8 +10,6 @@ use super::IssuanceLog;
 use crate::{
     id::{Digest, Serial},
     issuance::{
-        chain::{EMPTY_HEAD, link},
-        index::{RecordIndex, RepeatedKey},
         keys::RecordKey,
         record::{Holder, IssuanceRecord},
     },
@@ -61,10 +59,9 @@ pub(crate) struct InternedKeys {
 
 impl IssuanceLog {
     /// Restores one record. Records must arrive in ascending order. Lookups by key do not find the record until
-    /// [`Self::build_indexes`] has run.
+    /// [`Self::finish_restore`] has run.
     pub(crate) fn restore(&mut self, mut record: IssuanceRecord, keys: &mut InternedKeys) -> Result<(), BadIssuance> {
         self.check_position(&record)?;
-        self.check_hash(&record)?;
         self.check_successor(&record)?;
 
         self.share_names(&mut record.issuance.identity);
@@ -72,27 +69,6 @@ impl IssuanceLog {
         intern(&mut keys.holders, &mut record.issuance.holder);
 
         self.store(record);
-        Ok(())
-    }
-
-    /// Indexes the restored records, and checks the keys that must be unique.
-    pub(crate) fn build_indexes(&mut self) -> Result<(), BadIssuance> {
-        let records = &self.records;
-        let is_current = |record: &IssuanceRecord| record.superseded_by.is_none();
-
-        self.by_serial = RecordIndex::from_records(records, |_| true);
-        if let Some(RepeatedKey { key, former, sequence }) = self.by_serial.first_repeated_key(records) {
-            return Err(BadIssuance::DuplicateSerial { serial: key, sequence, former });
-        }
-
-        self.current = RecordIndex::from_records(records, is_current);
-        if let Some(RepeatedKey { former, sequence, .. }) = self.current.first_repeated_key(records) {
-            return Err(BadIssuance::BadSuccession { sequence, other: former });
-        }
-
-        self.by_identity = RecordIndex::from_records(records, |_| true);
-        self.by_grant = RecordIndex::from_records(records, |_| true);
-        self.by_agent = RecordIndex::from_records(records, is_current);
         Ok(())
     }
 
@@ -119,29 +95,6 @@ impl IssuanceLog {
             return Err(BadIssuance::OutOfOrder { sequence, former });
         }
         Ok(())
-    }
-
-    /// Verifies a record's hash if the previous hash is known, which is true of the first record and of any record that
-    /// directly follows its predecessor.
-    fn check_hash(&self, record: &IssuanceRecord) -> Result<(), BadIssuance> {
-        let IssuanceRecord { issuance, sequence, recorded_at, index, hash: found, .. } = record;
-        let sequence = *sequence;
-        let found = *found;
-
-        let previous_hash = match self.records.last() {
-            _ if sequence == 1 => Some(EMPTY_HEAD),
-            Some(last) if last.sequence + 1 == sequence => Some(last.hash),
-            _ => None,
-        };
-        let no_names = BTreeSet::new();
-        let names = self.names_of(sequence).unwrap_or(&no_names);
-        let linked = previous_hash.map(|hash| link(&hash, sequence, *index, *recorded_at, issuance, names));
-
-        let head = (sequence == self.length).then_some(self.head);
-        match linked.into_iter().chain(head).find(|computed| *computed != found) {
-            Some(computed) => Err(BadIssuance::BrokenChain { sequence, found, computed }),
-            None => Ok(()),
-        }
     }
 
     fn check_successor(&self, record: &IssuanceRecord) -> Result<(), BadIssuance> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::IssuanceState;
 use crate::{
     id::Serial,
-    issuance::{InternedKeys, IssuanceLog, ServedPod, trust::JwtKey},
+    issuance::{InternedKeys, IssuanceLog, RestoreJobResult, ServedPod, trust::JwtKey},
     roots::party::PartyId,
     state::{
         InvalidSnapshot, StateHead, StateRecord,
@@ -21,7 +21,7 @@ use crate::{
 /// The temporary data of an issuance log that is being restored. The facts about its leaves wait here for the indexes.
 #[derive(Default)]
 pub(in crate::state) struct PendingIssuances {
-    keys: InternedKeys,
+    pub(in crate::state) keys: InternedKeys,
     pub(in crate::state) revoked: Vec<Serial>,
     pods: Vec<(u64, Arc<ServedPod>)>,
     gone: Vec<(u64, PartyId)>,
@@ -97,10 +97,12 @@ impl IssuanceState {
     }
 
     /// Completes the issuance log after the last record of a snapshot.
-    pub(in crate::state) fn finish_loading(&mut self, pending: PendingIssuances) -> Result<(), InvalidSnapshot> {
-        // Free the interned keys first, so that the indexes can reuse their memory.
-        drop(pending.keys);
-        self.issuances.build_indexes()?;
+    pub(in crate::state) fn finish_loading(
+        &mut self,
+        pending: PendingIssuances,
+        results: Vec<RestoreJobResult>,
+    ) -> Result<(), InvalidSnapshot> {
+        self.issuances.finish_restore(results)?;
 
         for serial in &pending.revoked {
             self.issuances.note_revoked(serial);

@@ -1,7 +1,10 @@
 //! Rebuilds a state one record at a time, so that a snapshot is never in memory both as records and as a state.
 
 use super::{InvalidSnapshot, StateHead, StateRecord, contradiction};
-use crate::state::{State, issuance::records::PendingIssuances};
+use crate::{
+    issuance::{InternedKeys, RestoreJob, RestoreJobResult},
+    state::{State, issuance::records::PendingIssuances},
+};
 
 /// The highest counter value accepted from a snapshot. No real counter reaches it, and incrementing it cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 2;
@@ -31,10 +34,22 @@ impl StateBuilder {
         Ok(())
     }
 
-    /// Builds the indexes of the issuance log, runs the checks that need all records, and returns the state.
-    pub fn finish(self) -> Result<State, InvalidSnapshot> {
+    /// Returns the work that remains after the last record. The jobs may run concurrently.
+    pub fn jobs(&mut self) -> Vec<RestoreJob> {
+        // Free the interned keys first, so that the indexes can reuse their memory.
+        self.pending.keys = InternedKeys::default();
+
+        let Some(state) = &self.state else { return Vec::new() };
+        state.issuance.log().restore_jobs()
+    }
+
+    /// Runs the checks that need all records, and returns the state.
+    ///
+    /// # Panics
+    /// Panics if `results` lacks the result of one of the [jobs](Self::jobs).
+    pub fn finish(self, results: Vec<RestoreJobResult>) -> Result<State, InvalidSnapshot> {
         let mut state = self.state.ok_or(InvalidSnapshot::NoHead)?;
-        state.issuance.finish_loading(self.pending)?;
+        state.issuance.finish_loading(self.pending, results)?;
         state.revisions.rebuild_uppercase_revisions(&state.access);
 
         state.catalog.check_loaded()?;
