@@ -26,6 +26,9 @@ pub struct Tuning {
     /// A snapshot is taken early when the commands applied since the last snapshot exceed this size, and also a
     /// quarter of the size of that snapshot.
     pub snapshot_at_bytes: usize,
+    /// A log that exceeds `snapshot_at_bytes`, and has grown by less than a sixteenth of that size for this long, is
+    /// compacted to that sixteenth.
+    pub quiet_period: Duration,
     /// Number of entries retained after a snapshot covers them, for followers that lag slightly.
     pub entries_kept: u64,
     /// Maximum bytes of commands in the retained entries.
@@ -58,6 +61,7 @@ impl Default for Tuning {
             election_max: Duration::from_millis(2000),
             entries_per_snapshot: 5000,
             snapshot_at_bytes: 16 << 20,
+            quiet_period: Duration::from_secs(30),
             entries_kept: 1000,
             bytes_kept: 32 << 20,
             bytes_kept_for_slow: 256 << 20,

@@ -1,5 +1,6 @@
 //! Compacts the Raft log. It triggers a snapshot when enough bytes have been applied since the last one. It then purges
-//! the log gradually, but retains entries for followers that lag slightly or are receiving a snapshot.
+//! the log gradually, but retains entries for followers that lag slightly or are receiving a snapshot. After a burst of
+//! writes, it purges almost the whole log, which would otherwise occupy memory and slow down the next restart.
 //!
 //! openraft's built-in policy considers neither entry sizes nor such followers, and purges everything at once.
 
@@ -32,6 +33,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The log may grow to the size of the last snapshot divided by this number. A snapshot rewrites the whole state, so
 /// with a fixed threshold, its cost per command would grow with the state.
 const SNAPSHOT_TO_LOG_RATIO: u64 = 4;
+/// The snapshot threshold divided by this number is the size that counts as small: 1 MiB by default.
+const THRESHOLD_TO_SMALL_RATIO: usize = 16;
 
 /// The background task that triggers snapshots and purges the log.
 pub(super) struct LogCompactor {
@@ -49,27 +52,56 @@ pub(super) struct LogCompactor {
     pub(super) keep: LogRetention,
     /// No entries are retained for a follower that has not responded within this time.
     pub(super) follower_timeout: Duration,
+    /// A burst is over when the log has hardly grown for this long.
+    pub(super) quiet_period: Duration,
+}
+
+/// The start of a period in which the log has hardly grown.
+struct QuietSince {
+    time: Instant,
+    last_index: u64,
 }
 
 impl LogCompactor {
     /// Runs until openraft stops.
     pub(super) async fn run(self) {
         let mut check_at = Instant::now();
+        let mut quiet_since = QuietSince { time: check_at, last_index: self.log.durable_index() };
+        let mut is_after_burst = false;
+
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             if Instant::now() >= check_at {
                 self.log.tick();
-                self.take_snapshot().await;
+
+                let is_quiet = self.check_quiet(&mut quiet_since);
+                // Once started, the compaction continues below the size that started it.
+                let size_min = if is_after_burst { 2 * self.small_bytes() } else { self.snapshot_at_bytes };
+                is_after_burst = is_quiet && self.log.window_bytes() > size_min;
+
+                self.take_snapshot(is_after_burst).await;
                 check_at = Instant::now() + CHECK_INTERVAL;
             }
 
-            let pause = self.purge_step().await;
+            let pause = self.purge_step(is_after_burst).await;
             sleep_until(pause.map_or(check_at, |pause| check_at.min(Instant::now() + pause))).await;
         }
     }
 
+    const fn small_bytes(&self) -> usize {
+        self.snapshot_at_bytes / THRESHOLD_TO_SMALL_RATIO
+    }
+
+    /// Returns whether the log has hardly grown for the quiet period. Starts a new period if it has grown.
+    fn check_quiet(&self, since: &mut QuietSince) -> bool {
+        if self.log.bytes_between(Some(since.last_index), u64::MAX) > self.small_bytes() {
+            *since = QuietSince { time: Instant::now(), last_index: self.log.durable_index() };
+        }
+        since.time.elapsed() >= self.quiet_period
+    }
+
     /// Triggers a snapshot if enough bytes have been applied since the last one. openraft ignores the trigger while it
     /// is already building a snapshot.
-    async fn take_snapshot(&self) {
+    async fn take_snapshot(&self, is_after_burst: bool) {
         let (snapshot, applied) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -77,7 +109,7 @@ impl LogCompactor {
         };
 
         let share = usize::try_from(self.snapshots.current_bytes() / SNAPSHOT_TO_LOG_RATIO).unwrap_or(usize::MAX);
-        let threshold = self.snapshot_at_bytes.max(share);
+        let threshold = if is_after_burst { self.small_bytes() } else { self.snapshot_at_bytes.max(share) };
         let is_due = applied.is_some_and(|applied| self.log.bytes_between(snapshot, applied) > threshold);
         if is_due && let Err(error) = self.raft.trigger().snapshot().await {
             tracing::debug!(%error, "skipping the snapshot because the replica is stopping");
@@ -86,10 +118,15 @@ impl LogCompactor {
 
     /// Runs one purge step. Returns the pause before the next step, or `None` if there was nothing to purge or the
     /// purge is blocked.
-    async fn purge_step(&self) -> Option<Duration> {
+    async fn purge_step(&self, is_after_burst: bool) -> Option<Duration> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let snapshot = metrics.snapshot.as_ref()?.index;
-        let Some(last) = self.log.next_to_purge(snapshot, self.needed_after(&metrics), self.keep) else {
+
+        let mut keep = self.keep;
+        if is_after_burst {
+            keep.bytes = keep.bytes.min(self.small_bytes());
+        }
+        let Some(last) = self.log.next_to_purge(snapshot, self.needed_after(&metrics), keep) else {
             self.purging.store(0, Ordering::Relaxed);
             return None;
         };

@@ -260,6 +260,7 @@ impl Replica {
             snapshot_at_bytes: tuning.snapshot_at_bytes,
             keep: tuning.log_retention(),
             follower_timeout: tuning.snapshot_silence,
+            quiet_period: tuning.quiet_period,
         };
         tasks.spawn(compactor.run());
 

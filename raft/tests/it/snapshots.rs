@@ -178,7 +178,7 @@ async fn a_store_full_of_the_largest_policies_has_a_snapshot_after_its_next_star
 
 #[tokio::test(flavor = "multi_thread")]
 async fn size_threshold_triggers_repeated_snapshots_but_ignores_retained_entries() {
-    let tuning = Tuning { snapshot_at_bytes: 512 << 10, bytes_kept: 1 << 20, ..quick() };
+    let tuning = Tuning { snapshot_at_bytes: 512 << 10, bytes_kept: 1 << 20, quiet_period: Duration::MAX, ..quick() };
     let cluster = Cluster::formed(1, tuning).await;
     let replica = cluster.replica(1);
 
@@ -216,6 +216,27 @@ async fn size_threshold_triggers_repeated_snapshots_but_ignores_retained_entries
         (last..first).contains(&snapshot_index),
         "a snapshot up to {snapshot_index}, the small writes began at {first}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_server_compacts_its_log_after_a_burst_and_a_stopped_follower_catches_up() {
+    // The ordinary limits would retain every entry of this test.
+    let tuning = Tuning { snapshot_at_bytes: 512 << 10, quiet_period: Duration::from_secs(1), ..quick() };
+    let mut cluster = Cluster::formed(3, tuning).await;
+    cluster.stop(3).await;
+
+    let mut last = 0;
+    for number in 0..10 {
+        last = cluster.replica(1).propose(largest_policy(number), soon()).await.unwrap().index;
+    }
+    cluster.start(3).await;
+    cluster.all_apply(last).await;
+
+    for node in 1..=3 {
+        // Less than the threshold can remain if the writes were slow enough to look like several bursts.
+        until("a short log", || cluster.replica(node).status().log_bytes_in_memory <= 512 << 10).await;
+        assert_eq!(cluster.replica(node).state().state.access().acl().policies().count(), 10);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
