@@ -1,6 +1,7 @@
 //! The gRPC transport between the servers of one datacenter, for openraft's messages and carrack's own RPCs.
 //! Connections are dialed, accepted and authenticated outside this crate.
 
+mod announcements;
 mod channels;
 mod client;
 mod leader_contact;

@@ -33,6 +33,7 @@ use tonic::{Response, Status};
 
 use super::{
     INCARNATION_KEY, WireEncoding,
+    announcements::omit_superseded,
     channels::{Client, PeerChannels},
     decode,
     messages::VoteMessage,
@@ -176,7 +177,7 @@ impl NetStreamAppend<TypeConfig> for Peer {
             // Wait for the first request before connecting, because openraft implements its backoff inside the request
             // stream.
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as _) };
-            let requests = stream::iter([first]).chain(input);
+            let requests = stream::iter([first]).chain(omit_superseded(input));
 
             // A request that cannot be encoded ends the stream, and openraft starts another.
             let published = self.published.clone();
