@@ -20,7 +20,7 @@ use carrack_base::{
         metrics::Metrics,
     },
 };
-use futures::stream::{self, StreamExt};
+use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -34,8 +34,13 @@ use crate::{
 
 /// Maximum number of cached leaves. At about 4 KiB each, they take 40 MiB.
 pub const LEAVES_MAX: usize = 10_000;
-/// Maximum number of concurrent renewals. Leaves that become due together are renewed a few at a time.
-const CONCURRENT_RENEWALS_MAX: usize = 8;
+/// Number of concurrent renewals at first, and while the servers are slow or fail. In an urgent rotation, every agent
+/// renews at once, and a higher number would overload the servers of a large datacenter.
+const CONCURRENT_RENEWALS_MIN: usize = 8;
+/// Number of concurrent renewals while the servers respond promptly. More renewals then share each Raft commit.
+const CONCURRENT_RENEWALS_MAX: usize = 32;
+/// The longest response time that counts as prompt.
+const PROMPT_RESPONSE_MAX: Duration = Duration::from_millis(250);
 /// A leaf that has not been requested for this long is no longer renewed, as in Consul's agents.
 const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
 /// Maximum interval between checks for due renewals. A newly issued leaf is never due within this interval. The limit
@@ -215,7 +220,7 @@ impl LeafCache {
     pub async fn run_renewals(&self) {
         loop {
             let (due, next) = self.plan_renewals();
-            stream::iter(&due).for_each_concurrent(CONCURRENT_RENEWALS_MAX, |(key, slot)| self.renew(key, slot)).await;
+            self.renew_all(&due).await;
 
             let now = self.source.now();
             let next = due.into_iter().filter_map(|(_, slot)| self.due_at(&slot, now)).chain(next).min();
@@ -270,24 +275,45 @@ impl LeafCache {
         Some(if must_renew_now { now } else { plan.renew_at })
     }
 
-    async fn renew(&self, key: &LeafKey, slot: &Slot) {
+    async fn renew_all(&self, due: &[(LeafKey, Arc<Slot>)]) {
+        let mut waiting = due.iter();
+        let mut running = FuturesUnordered::new();
+        let mut limit = CONCURRENT_RENEWALS_MIN;
+
+        loop {
+            for (key, slot) in waiting.by_ref().take(limit.saturating_sub(running.len())) {
+                running.push(self.renew(key, slot));
+            }
+
+            let Some(response_time) = running.next().await else { return };
+            let is_prompt = response_time.is_some_and(|time| time <= PROMPT_RESPONSE_MAX);
+            limit = if is_prompt { CONCURRENT_RENEWALS_MAX } else { CONCURRENT_RENEWALS_MIN };
+        }
+    }
+
+    /// Renews or evicts a leaf that is due. Returns the response time if a new leaf was issued.
+    async fn renew(&self, key: &LeafKey, slot: &Slot) -> Option<Duration> {
         let now = self.source.now();
         if !self.source.is_authorized(key.token, &key.service) {
-            return self.evict(key, EvictionReason::NotEntitled);
+            self.evict(key, EvictionReason::NotEntitled);
+            return None;
         }
         if now.since(slot.plan(now).used_at) >= IDLE_MAX {
-            return self.evict(key, EvictionReason::Idle);
+            self.evict(key, EvictionReason::Idle);
+            return None;
         }
 
         let _fetch_guard = slot.fetching.lock().await;
         if self.due_at(slot, now).is_none_or(|due| due > now) {
-            return;
+            return None;
         }
 
+        let requested_at = Instant::now();
         match self.source.issue(key.token, &key.service).await {
             Ok(leaf) => {
                 self.store(slot, leaf);
                 self.metrics.count_renewal(RenewalOutcome::Done);
+                return Some(requested_at.elapsed());
             }
             Err(IssueError::PermissionDenied { .. }) => self.evict(key, EvictionReason::NotEntitled),
             Err(error) => {
@@ -298,6 +324,7 @@ impl LeafCache {
                 slot.postpone(now, self.source.spread());
             }
         }
+        None
     }
 
     fn store(&self, slot: &Slot, leaf: CachedLeaf) -> Arc<CachedLeaf> {

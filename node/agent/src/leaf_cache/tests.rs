@@ -1,6 +1,6 @@
 //! Tests of when the leaf cache serves, renews and evicts certificates, using a fake source.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use carrack_authority::{
     id::{KeyId, Revision, Serial},
@@ -29,6 +29,9 @@ struct FakeSource {
     window_seconds: AtomicU64,
     /// How far its clock is ahead of the one that dates leaves.
     ahead_seconds: AtomicU64,
+    response_milliseconds: AtomicU64,
+    in_flight: AtomicUsize,
+    in_flight_peak: AtomicUsize,
 }
 
 impl FakeSource {
@@ -42,6 +45,9 @@ impl FakeSource {
             is_renewal_requested: AtomicBool::new(false),
             window_seconds: AtomicU64::new(3600),
             ahead_seconds: AtomicU64::new(0),
+            response_milliseconds: AtomicU64::new(0),
+            in_flight: AtomicUsize::new(0),
+            in_flight_peak: AtomicUsize::new(0),
         })
     }
 
@@ -76,8 +82,16 @@ fn leaf(not_before: Timestamp, service: &Name, number: u64) -> CachedLeaf {
 impl LeafSource for FakeSource {
     fn issue<'a>(&'a self, _token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<CachedLeaf, IssueError>> {
         async move {
+            let in_flight = self.in_flight.fetch_add(1, Ordering::Relaxed) + 1;
+            self.in_flight_peak.fetch_max(in_flight, Ordering::Relaxed);
+
             // Let other tasks run, as they would during a Raft commit.
-            tokio::task::yield_now().await;
+            match self.response_milliseconds.load(Ordering::Relaxed) {
+                0 => tokio::task::yield_now().await,
+                milliseconds => tokio::time::sleep(Duration::from_millis(milliseconds)).await,
+            }
+            self.in_flight.fetch_sub(1, Ordering::Relaxed);
+
             let number = self.issued.fetch_add(1, Ordering::Relaxed) + 1;
             if self.is_failing.load(Ordering::Relaxed) {
                 return Err(IssueError::Unavailable("no leader".into()));
@@ -271,6 +285,29 @@ async fn leaf_under_a_retiring_root_is_served_until_renewed() {
         () = cache.run_renewals() => {}
     }
     assert!(Instant::now() < deadline, "the leaf should be renewed immediately");
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_leaves_are_renewed_concurrently_only_while_the_servers_succeed_promptly() {
+    for (response_milliseconds, is_failing, expected) in [
+        (20, false, CONCURRENT_RENEWALS_MAX),
+        (300, false, CONCURRENT_RENEWALS_MIN),
+        (20, true, CONCURRENT_RENEWALS_MIN),
+    ] {
+        let source = FakeSource::new();
+        let cache = LeafCache::new(source.clone(), Arc::new(Metrics::new()));
+        for number in 0..100 {
+            index(&cache, token(number), "web").await;
+        }
+
+        source.trust.store(2, Ordering::Relaxed);
+        source.response_milliseconds.store(response_milliseconds, Ordering::Relaxed);
+        source.is_failing.store(is_failing, Ordering::Relaxed);
+        let (due, _) = cache.plan_renewals();
+        cache.renew_all(&due).await;
+
+        assert_eq!((source.issued(), source.in_flight_peak.load(Ordering::Relaxed)), (200, expected));
+    }
 }
 
 #[tokio::test(start_paused = true)]
