@@ -19,6 +19,7 @@ mod mesh;
 mod namespace_classes;
 mod namespaces;
 mod refused_early;
+mod revocation_watch;
 mod scripting;
 
 /// clap gives a global flag and a subcommand's flag with the same name one shared value.

@@ -1,6 +1,6 @@
 //! The part of `carrack leaf revoke` that shows which CRL subscribers enforce the revocation.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, slice, time::Duration};
 
 use carrack_authority::{text::error_text::counted, time::format_short_duration};
 use carrack_client::{
@@ -33,6 +33,16 @@ pub(crate) struct Enforcement {
     unreached_datacenters: Vec<UnreachedDatacenter>,
     #[serde(skip)]
     watched_for: Option<Duration>,
+    /// The batch of serial numbers that is furthest from being enforced.
+    #[serde(skip)]
+    slowest_batch: Option<(Lag, String)>,
+}
+
+/// How far a batch is from being enforced in one datacenter. The fields are compared in order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Lag {
+    is_unlisted: bool,
+    pending_subscribers: u64,
 }
 
 impl Enforcement {
@@ -45,14 +55,23 @@ impl Enforcement {
     ) -> Self {
         let started = Instant::now();
         let mut printed_counts = None;
-        let mut has_withdrawn = false;
+        let mut batches = to_batches(&serials);
+        // Thousands of serial numbers take many requests, so only the slowest batch is polled until it is enforced.
+        let mut polled_batch = None;
 
         loop {
-            let enforcement = Self { watched_for: watch, ..Self::read(&serials, has_withdrawn, client).await };
+            let polled = polled_batch.as_ref().map_or(&batches[..], slice::from_ref);
+            let enforcement = Self { watched_for: watch, ..Self::read(polled, client).await };
             let is_listed = enforcement.datacenters.iter().all(|datacenter| datacenter.unlisted.is_empty());
             let is_done = enforcement.is_complete() || (is_listed && watch.is_none());
             if is_done || started.elapsed() >= watch.unwrap_or(SIGNING_WAIT) {
-                return enforcement;
+                if polled.len() == batches.len() {
+                    return enforcement;
+                }
+
+                // The result must cover every batch.
+                polled_batch = None;
+                continue;
             }
 
             if watch.is_some()
@@ -65,36 +84,56 @@ impl Enforcement {
             // Other datacenters would wait forever for an entry of a certificate whose issuer is revoked.
             let withdrawn = enforcement.datacenters.iter().flat_map(|datacenter| &datacenter.withdrawn);
             let withdrawn = BTreeSet::from_iter(withdrawn.map(|serial| normalize_serial(serial)));
-            serials.retain(|serial| !withdrawn.contains(&normalize_serial(serial)));
-            has_withdrawn |= !withdrawn.is_empty();
+            if withdrawn.is_empty() {
+                polled_batch = enforcement.slowest_batch.map(|(_, batch)| batch);
+            } else {
+                serials.retain(|serial| !withdrawn.contains(&normalize_serial(serial)));
+                batches = to_batches(&serials);
+                // An empty list selects the current set of CRLs, which lacks those that are withdrawn.
+                batches.push(String::new());
+                polled_batch = None;
+            }
+
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn read(serials: &[String], has_withdrawn: bool, client: &Client) -> Self {
-        // An empty list selects the current set of CRLs, which lacks those that are withdrawn.
-        let batches = serials.chunks(ENFORCEMENT_SERIALS_MAX).map(|batch| batch.join(","));
-        let batches = Vec::from_iter(batches.chain(has_withdrawn.then(String::new)));
-
+    async fn read(batches: &[String], client: &Client) -> Self {
         let mut enforcement = Self::default();
-        match read_datacenter(&batches, None, client).await {
-            Ok(local) if local.has_subscribers() => enforcement.datacenters.push(local),
+        match read_datacenter(batches, None, client).await {
+            Ok(responses) => enforcement.add_datacenter(batches, responses),
             // An older release has no subscribers.
-            Ok(_) | Err(CliError::Refused { status: 404, .. }) => {}
+            Err(CliError::Refused { status: 404, .. }) => {}
             Err(error) => enforcement.add_unreached("this datacenter", &error),
         }
+        enforcement.datacenters.retain(CrlEnforcement::has_subscribers);
 
         let others = enforcement.datacenters.first().map(|local| local.other_datacenters.clone()).unwrap_or_default();
-        let responses = join_all(others.iter().map(|other| read_datacenter(&batches, Some(&other.name), client))).await;
-        for (other, response) in others.iter().zip(responses) {
-            match response {
-                Ok(response) => enforcement.datacenters.push(response),
+        let results = join_all(others.iter().map(|other| read_datacenter(batches, Some(&other.name), client))).await;
+        for (other, result) in others.iter().zip(results) {
+            match result {
+                Ok(responses) => enforcement.add_datacenter(batches, responses),
                 Err(error) if other.has_subscribers => enforcement.add_unreached(&other.name, &error),
                 // That datacenter could only have explained a missing entry.
                 Err(_) => {}
             }
         }
         enforcement
+    }
+
+    /// Adds one datacenter's responses to `batches`.
+    fn add_datacenter(&mut self, batches: &[String], responses: Vec<CrlEnforcement>) {
+        for (batch, response) in batches.iter().zip(&responses) {
+            let lag = Lag {
+                is_unlisted: !response.unlisted.is_empty(),
+                pending_subscribers: response.subscribers.saturating_sub(response.enforcing),
+            };
+            if self.slowest_batch.as_ref().is_none_or(|(largest, _)| lag >= *largest) {
+                self.slowest_batch = Some((lag, batch.clone()));
+            }
+        }
+
+        self.datacenters.extend(responses.into_iter().reduce(combine));
     }
 
     fn add_unreached(&mut self, name: &str, error: &CliError) {
@@ -182,26 +221,35 @@ impl Enforcement {
     }
 }
 
-/// Combines the responses for all batches. Subscribers load the sets in order, so the lowest count applies to all.
-async fn read_datacenter(batches: &[String], name: Option<&str>, client: &Client) -> Result<CrlEnforcement, CliError> {
-    let mut combined: Option<CrlEnforcement> = None;
+fn to_batches(serials: &[String]) -> Vec<String> {
+    serials.chunks(ENFORCEMENT_SERIALS_MAX).map(|batch| batch.join(",")).collect()
+}
+
+/// Returns one datacenter's response to each batch, or only one response if there are no subscribers.
+async fn read_datacenter(
+    batches: &[String],
+    name: Option<&str>,
+    client: &Client,
+) -> Result<Vec<CrlEnforcement>, CliError> {
+    let mut responses = Vec::new();
     for batch in batches {
         let request = READ_CRL_ENFORCEMENT.request().query("serials", batch).optional("dc", name);
-        let mut response = client.send(request.timeout(REQUEST_TIMEOUT)).await?.value;
+        let response = client.send(request.timeout(REQUEST_TIMEOUT)).await?.value;
         if !response.has_subscribers() {
-            return Ok(response);
+            return Ok(vec![response]);
         }
-
-        if let Some(mut earlier) = combined {
-            if earlier.enforcing < response.enforcing {
-                std::mem::swap(&mut earlier, &mut response);
-            }
-            response.unlisted.append(&mut earlier.unlisted);
-            response.withdrawn.append(&mut earlier.withdrawn);
-        }
-        combined = Some(response);
+        responses.push(response);
     }
-    Ok(combined.unwrap_or_default())
+    Ok(responses)
+}
+
+/// Combines the responses for two batches. Subscribers load the sets in order, so the lower count applies to both.
+fn combine(earlier: CrlEnforcement, later: CrlEnforcement) -> CrlEnforcement {
+    let (mut slower, mut faster) =
+        if earlier.enforcing < later.enforcing { (earlier, later) } else { (later, earlier) };
+    slower.unlisted.append(&mut faster.unlisted);
+    slower.withdrawn.append(&mut faster.withdrawn);
+    slower
 }
 
 /// Normalizes a serial number, which users also write in uppercase or without colons.
