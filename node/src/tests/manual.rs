@@ -88,7 +88,7 @@ fn the_page_on_limits_has_every_table() {
     for table in TABLES {
         let shares: Vec<_> =
             table.shares.iter().map(|(count, tenant)| format!("{} {tenant}", grouped(*count))).collect();
-        let shares = if shares.is_empty() { "only operators add records".into() } else { shares.join("; ") };
+        let shares = if shares.is_empty() { "none".into() } else { shares.join("; ") };
 
         let (warning, effect) = match table.when_full {
             WhenFull::Fails { remedy } => ("status, log", format!("Requests fail. {remedy}")),
