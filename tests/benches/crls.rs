@@ -26,7 +26,7 @@ use crate::{
     follower::{ListDelivery, StreamTracker},
     issuing::{CLIENTS, new_service, put, text},
     latencies::Latencies,
-    process::{cpu_seconds, mean_memory_mib, memory},
+    process::{cpu_seconds, mean_memory, memory},
     scale::fleet::Fleet,
 };
 
@@ -160,7 +160,7 @@ impl Bench {
 
         add("CPU time of all servers, s", cpu_seconds(&servers)? - server_cpu);
         add("CPU time of the emulated agents, s", cpu_seconds(&own)? - own_cpu);
-        add("memory per server, MiB", mean_memory_mib(&servers)?);
+        add("memory per server, MiB", mean_memory(&servers)?.resident_mib);
         add("peak memory per server so far, MiB", mean_peak_mib(&servers)?);
         add("lists sent to each agent, KiB", delivery.bytes as f64 / 1024.0 / self.agents as f64);
         add("lists sent as deltas, %", 100.0 * delivery.deltas as f64 / delivery.updates as f64);

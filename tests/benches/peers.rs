@@ -1,6 +1,7 @@
 //! Compares carrack's issuance with that of Vault, OpenBao, Consul, SPIRE and step-ca. Each run starts new servers on
 //! loopback. The products take turns, so that only one runs at a time and a drift in speed affects all of them.
 
+mod carrack;
 mod chart;
 pub(crate) mod consul;
 mod rotation;
@@ -12,29 +13,26 @@ mod vault;
 
 use std::{
     any::Any,
-    env, fs,
+    env, fs, iter,
     num::NonZero,
     path::{Path, PathBuf},
     process::{Command, Output},
-    sync::Arc,
     thread,
     time::Duration,
 };
 
 use anyhow::{Context, ensure};
-use carrack_tests::{cluster::Cluster, http::Http, load, program, server::Server};
+use carrack_tests::{http::Http, program};
 use clap::{Args, ValueEnum};
 use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair, SanType};
-use serde_json::json;
 
 use crate::{
     comparison::{Build, Comparison},
     figures::{Figures, progress},
-    http_load,
-    issuing::{CLIENTS, Workload, create_tokens, leaf_requests, new_service},
+    issuing::{CLIENTS, Workload, new_service},
     latencies::Latencies,
     limits,
-    process::{cpu_seconds, mean_cpu_percent, mean_memory_mib},
+    process::{cpu_seconds, mean_cpu_percent, mean_memory},
 };
 
 /// The size of a cluster. SPIRE and step-ca run as one server, because they have no replication of their own.
@@ -57,7 +55,7 @@ pub(crate) struct PeersArguments {
     #[arg(long, value_delimiter = ',')]
     only: Vec<Product>,
     /// Numbers of concurrent clients
-    #[arg(long, value_delimiter = ',', default_value = "64,1")]
+    #[arg(long, value_delimiter = ',', default_value = "64,32,1")]
     clients: Vec<NonZero<usize>>,
     /// Length of each measurement in seconds
     #[arg(long, default_value = "5")]
@@ -78,6 +76,8 @@ pub(crate) struct PeersArguments {
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Product {
     Carrack,
+    /// One carrack server, with TLS for its clients
+    CarrackSingle,
     Vault,
     Bao,
     Consul,
@@ -137,7 +137,8 @@ pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
         for Contender { product, program, title } in order {
             progress(&format!("measuring {title}"));
             let deployment = match product {
-                Product::Carrack => start_carrack(program),
+                Product::Carrack => carrack::start_replicated(program),
+                Product::CarrackSingle => carrack::start_single(program),
                 Product::Vault | Product::Bao => vault::start(program),
                 Product::Consul => consul::start(program),
                 Product::Spire => spire::start(program),
@@ -168,6 +169,16 @@ fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>>
     let under_test = is_selected(Product::Carrack).then(Build::under_test);
     for Build { program, title } in under_test.into_iter().chain(arguments.comparison.other_builds()?) {
         contenders.push(Contender { product: Product::Carrack, program, title });
+    }
+
+    if is_selected(Product::CarrackSingle) {
+        for Build { program, title } in iter::once(Build::under_test()).chain(arguments.comparison.other_builds()?) {
+            contenders.push(Contender {
+                product: Product::CarrackSingle,
+                program,
+                title: format!("{title} (1 server)"),
+            });
+        }
     }
 
     let peers = [
@@ -232,31 +243,6 @@ fn csr(spiffe_id: &str, key: &KeyPair) -> anyhow::Result<CertificateSigningReque
     Ok(request.serialize_request(key)?)
 }
 
-fn start_carrack(program: &Path) -> anyhow::Result<Deployment> {
-    let cluster = Cluster::builder(SERVERS).program(program).form();
-    let leader = cluster.leader_server();
-    let mut addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.http));
-    addresses.sort_by_key(|address| *address != leader.http);
-
-    let tokens = create_tokens(&leader.client().with_token(&cluster.token))?;
-    let encode = |token: &String| {
-        let body = json!({ "Csr": load::csr(&cluster, "bench") });
-        http_load::request("PUT", "/v1/carrack/sign", token, &body.to_string())
-    };
-    let csrs = Vec::from_iter(tokens.iter().cycle().take(CSRS).map(encode));
-
-    let operators = addresses.iter().map(|address| Http::new(*address).with_token(&cluster.token)).collect();
-    let issue = Workload { addresses: addresses.clone(), requests: leaf_requests(tokens) };
-    let sign = Workload { addresses, requests: Arc::new(move |number| csrs[number % CSRS].clone()) };
-
-    Ok(Deployment {
-        processes: cluster.servers.iter().map(Server::process_id).collect(),
-        loads: vec![(NEW_KEY, Box::new(issue)), (CSR, Box::new(sign))],
-        rotation_clients: Some(operators),
-        _servers: Box::new(cluster),
-    })
-}
-
 fn measure(deployment: &Deployment, arguments: &PeersArguments, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
     if let Some(leaves) = arguments.rotation {
         return rotation::measure(deployment, leaves.get(), add);
@@ -266,7 +252,9 @@ fn measure(deployment: &Deployment, arguments: &PeersArguments, add: &mut dyn Fn
     let duration = Duration::from_secs(arguments.seconds.get());
     thread::sleep(SETTLE);
     add("idle CPU per server, %", mean_cpu_percent(processes, duration)?);
-    add("idle memory per server, MiB", mean_memory_mib(processes)?);
+    let memory = mean_memory(processes)?;
+    add("idle memory per server, MiB", memory.resident_mib);
+    add("idle anonymous memory per server, MiB", memory.anonymous_mib);
 
     for (name, load) in &deployment.loads {
         load.measure(processes, CLIENTS, WARM_UP)?;

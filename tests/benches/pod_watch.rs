@@ -53,7 +53,7 @@ pub(crate) fn run(arguments: &PodWatchArguments) -> anyhow::Result<()> {
     status::wait_for_problem(&cluster, PROBLEM, "may not list");
     let mut figures = Figures::default();
     let mut add = |row: &str, value: f64| figures.add("server", row, value);
-    add("memory without the watch, MiB", process::mean_memory_mib(&server)?);
+    add("memory without the watch, MiB", process::mean_memory(&server)?.resident_mib);
     add("idle CPU without the watch, % of a core", process::mean_cpu_percent(&server, IDLE_DURATION)?);
 
     progress("listing the pods");
@@ -65,7 +65,7 @@ pub(crate) fn run(arguments: &PodWatchArguments) -> anyhow::Result<()> {
     });
     add("CPU time of the list, s", process::cpu_seconds(&server)? - before_list);
     add("idle CPU with the watch, % of a core", process::mean_cpu_percent(&server, IDLE_DURATION)?);
-    add("memory with the watch, MiB", process::mean_memory_mib(&server)?);
+    add("memory with the watch, MiB", process::mean_memory(&server)?.resident_mib);
 
     progress("changing the pods");
     let before_changes = process::cpu_seconds(&server)?;

@@ -21,6 +21,8 @@ pub(crate) struct Usage {
 pub(crate) struct Memory {
     /// The current resident set size in MiB.
     pub(crate) resident_mib: f64,
+    /// The part of the resident set that no file backs, in MiB. The kernel cannot reclaim it, unlike the program's code.
+    pub(crate) anonymous_mib: f64,
     /// The peak resident set size in MiB.
     pub(crate) peak_mib: f64,
 }
@@ -36,7 +38,7 @@ pub(crate) fn memory(process: u32) -> anyhow::Result<Memory> {
         let kib: f64 = line.trim().trim_end_matches(" kB").parse()?;
         Ok(kib / 1024.0)
     };
-    Ok(Memory { resident_mib: mib("VmRSS:")?, peak_mib: mib("VmHWM:")? })
+    Ok(Memory { resident_mib: mib("VmRSS:")?, anonymous_mib: mib("RssAnon:")?, peak_mib: mib("VmHWM:")? })
 }
 
 /// Reads the CPU time and the bytes written of a process.
@@ -63,9 +65,16 @@ pub(crate) fn cpu_seconds(processes: &[u32]) -> anyhow::Result<f64> {
     processes.iter().map(|process| Ok(usage(*process)?.cpu_seconds)).sum()
 }
 
-/// Returns the mean resident memory of `processes` in MiB.
-pub(crate) fn mean_memory_mib(processes: &[u32]) -> anyhow::Result<f64> {
-    processes.iter().map(|process| Ok(memory(*process)?.resident_mib / processes.len() as f64)).sum()
+/// Returns the mean memory of `processes`.
+pub(crate) fn mean_memory(processes: &[u32]) -> anyhow::Result<Memory> {
+    let all = processes.iter().map(|process| memory(*process)).collect::<anyhow::Result<Vec<_>>>()?;
+    let mean = |mib: fn(&Memory) -> f64| all.iter().map(mib).sum::<f64>() / all.len() as f64;
+
+    Ok(Memory {
+        resident_mib: mean(|memory| memory.resident_mib),
+        anonymous_mib: mean(|memory| memory.anonymous_mib),
+        peak_mib: mean(|memory| memory.peak_mib),
+    })
 }
 
 /// Sleeps for `duration`, and returns the mean CPU use of `processes` in that time, as a percentage of one core.

@@ -54,7 +54,7 @@ fn measure(build: &Build, arguments: &RestartArguments, figures: &mut Figures) -
     let mut cluster = Cluster::builder(3).program(&build.program).form();
     let mut add = |row: &str, value| figures.add(&build.title, row, value);
 
-    fill(&cluster, arguments.certificates.get(), &mut add)?;
+    fill(&cluster, &Workload::for_cluster(&cluster)?, arguments.certificates.get(), &mut add)?;
     for server in &cluster.servers {
         add("memory per server, MiB", memory(server.process_id())?.resident_mib);
     }
@@ -72,7 +72,9 @@ fn measure(build: &Build, arguments: &RestartArguments, figures: &mut Figures) -
         load.stop();
 
         add("restart, s", restart(&mut cluster, &leader));
-        add("memory after a restart, MiB", memory(cluster.server(&leader).process_id())?.resident_mib);
+        let restarted = memory(cluster.server(&leader).process_id())?;
+        add("memory after a restart, MiB", restarted.resident_mib);
+        add("anonymous memory after a restart, MiB", restarted.anonymous_mib);
     }
 
     Ok(())
@@ -87,12 +89,17 @@ pub(crate) fn restart(cluster: &mut Cluster, name: &str) -> f64 {
     started.elapsed().as_secs_f64()
 }
 
-/// Issues certificates at full load, and reports the latency, the failures and the elections in that time.
-pub(crate) fn fill(cluster: &Cluster, certificates: usize, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
+/// Issues certificates at full load, and reports the latency, the failures and the elections in that time. Returns the
+/// number of certificates, which slightly exceeds `certificates`.
+pub(crate) fn fill(
+    cluster: &Cluster,
+    workload: &Workload,
+    certificates: usize,
+    add: &mut dyn FnMut(&str, f64),
+) -> anyhow::Result<usize> {
     progress(&format!("issuing {certificates} certificates"));
     let term =
         || cluster.any().status(&cluster.token).map_err(Error::msg)?["Term"].as_f64().context("the status has no Term");
-    let workload = Workload::for_cluster(cluster)?;
     let first_term = term()?;
 
     let (rounds, snapshots) = thread::scope(|scope| {
@@ -118,7 +125,7 @@ pub(crate) fn fill(cluster: &Cluster, certificates: usize, add: &mut dyn FnMut(&
     }
     add("failed requests", rounds.iter().map(|round| round.refused.0 as f64).sum());
     add("elections under load", term()? - first_term);
-    Ok(())
+    Ok(rounds.iter().map(|round| round.latencies.count()).sum())
 }
 
 /// Returns the periods in which any server had an unfinished snapshot file.

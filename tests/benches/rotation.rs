@@ -104,10 +104,12 @@ pub(crate) fn run(arguments: &RotationArguments) -> anyhow::Result<()> {
     let result = arguments.comparison.for_each_build(|build| {
         let mut add = |row: &str, value| figures.add(&build.title, row, value);
         let rotation_seconds = measure_rotations(build, arguments, &mut add)?;
-        let direct_seconds = time_direct_issuance(build, arguments)?;
 
-        add("issuing as many certificates directly, s", direct_seconds);
-        add("ratio of the rotation to direct issuing", rotation_seconds / direct_seconds);
+        for (baseline, servers) in [("all servers", usize::MAX), ("one server", 1)] {
+            let direct_seconds = time_direct_issuance(build, arguments, servers)?;
+            add(&format!("issuing as many certificates directly on {baseline}, s"), direct_seconds);
+            add(&format!("ratio of the rotation to issuing on {baseline}"), rotation_seconds / direct_seconds);
+        }
         Ok(())
     });
 
@@ -123,11 +125,18 @@ fn create_replicated_tokens(datacenters: &[Cluster]) -> anyhow::Result<Vec<Strin
 }
 
 /// Uses a new federation that holds as many certificates as before the first rotation, because size affects the rate.
-fn time_direct_issuance(build: &Build, arguments: &RotationArguments) -> anyhow::Result<f64> {
+/// The clients connect to at most `servers` servers, of which the first is the primary's leader.
+fn time_direct_issuance(build: &Build, arguments: &RotationArguments, servers: usize) -> anyhow::Result<f64> {
     progress("issuing directly");
     let datacenters = form_federation(build, arguments);
     let leaves = arguments.leaves.get();
-    let addresses = datacenters.iter().flat_map(|cluster| &cluster.servers).map(|server| server.http).collect();
+
+    let leader = datacenters[0].leader_server().http;
+    let mut addresses =
+        Vec::from_iter(datacenters.iter().flat_map(|cluster| &cluster.servers).map(|server| server.http));
+    addresses.sort_by_key(|address| *address != leader);
+    addresses.truncate(servers);
+
     let workload = Workload { addresses, requests: leaf_requests(create_replicated_tokens(&datacenters)?) };
     workload.fill(leaves)?;
 

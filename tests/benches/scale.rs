@@ -5,6 +5,7 @@ pub(crate) mod fleet;
 
 use std::{
     sync::{Arc, atomic::AtomicUsize},
+    thread,
     time::Duration,
 };
 
@@ -23,8 +24,8 @@ use self::fleet::Fleet;
 use crate::{
     comparison::{Build, Comparison},
     figures::{Figures, progress},
-    issuing::{CLIENTS, put},
-    process::{disk_mib, mean_cpu_percent, mean_memory_mib},
+    issuing::{CLIENTS, Workload, put},
+    process::{disk_mib, mean_cpu_percent, mean_memory},
     restart::{fill, restart},
     tokens::create_service_tokens,
     ui::create_intentions,
@@ -49,6 +50,8 @@ const READS: [&str; 12] = [
     "/v1/carrack/federation",
 ];
 const REQUESTS_PER_READ: usize = 5;
+/// The length of the measurement of issuing while the agents are connected.
+const ISSUING_WITH_AGENTS: Duration = Duration::from_secs(10);
 
 /// The sizes to measure.
 #[derive(Args)]
@@ -56,7 +59,8 @@ pub(crate) struct ScaleArguments {
     /// Multiples of 100,000 certificates, 10,000 intentions, 10,000 tokens and 1,000 agents
     #[arg(long, value_delimiter = ',', default_value = "1,10", value_parser = value_parser!(u8).range(1..=10))]
     factors: Vec<u8>,
-    /// Length of the idle measurement in seconds; periodic checks run once a minute
+    /// Length of the idle measurement, and of the pause before each reading of memory, in seconds; periodic checks run
+    /// once a minute, and the log is compacted after 30 s
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..))]
     idle_seconds: u64,
     #[command(flatten)]
@@ -85,11 +89,15 @@ pub(crate) fn run(arguments: &ScaleArguments) -> anyhow::Result<()> {
 fn measure(build: &Build, factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
     let mut primary = Cluster::builder(5).program(&build.program).form();
     let operator = primary.leader_server().client().with_token(&primary.token);
+    let processes = Vec::from_iter(primary.servers.iter().map(Server::process_id));
+    let mut growth = MemoryGrowth::new(&processes, idle)?;
+
     progress(&format!("{factor} x: creating tokens and intentions"));
     let next = Arc::new(AtomicUsize::new(0));
     let clients = (0..CLIENTS).map(|_| create_service_tokens(operator.clone(), next.clone(), TOKENS * factor));
     runtime().block_on(try_join_all(clients))?;
     create_intentions(&operator, INTENTIONS * factor)?;
+    add("anonymous memory per token and intention together, KiB", growth.kib_per_item(TOKENS * factor)?);
 
     progress("joining secondaries");
     let _secondaries = ["dc2", "dc3"].map(|name| {
@@ -100,18 +108,27 @@ fn measure(build: &Build, factor: usize, idle: Duration, add: &mut dyn FnMut(&st
         secondary
     });
 
+    // The agents connect later, so that their cost is not mistaken for that of a larger state.
+    let workload = Workload::for_cluster(&primary)?;
+    let issued = fill(&primary, &workload, CERTIFICATES * factor, add)?;
+    add("anonymous memory per certificate, KiB", growth.kib_per_item(issued)?);
+
     progress("joining agents");
     let started = wait::now();
     let fleet = Fleet::connect(&primary, AGENTS * factor, Arc::default())?;
     add("agents joined and connected/s", (AGENTS * factor) as f64 / started.elapsed().as_secs_f64());
-    fill(&primary, CERTIFICATES * factor, add)?;
+    add("anonymous memory per agent connection, KiB", growth.kib_per_item(AGENTS * factor / processes.len())?);
 
     progress("measuring the idle cost and reads");
-    let processes = Vec::from_iter(primary.servers.iter().map(Server::process_id));
     add("idle CPU per server, %", mean_cpu_percent(&processes, idle)?);
-    add("memory per server, MiB", mean_memory_mib(&processes)?);
+    let memory = mean_memory(&processes)?;
+    add("memory per server, MiB", memory.resident_mib);
+    add("anonymous memory per server, MiB", memory.anonymous_mib);
     add("data directory, MiB", disk_mib(&primary.any().data_directory())?);
     READS.iter().try_for_each(|path| time_reads(&operator, path, "", add))?;
+
+    let round = workload.run(CLIENTS, ISSUING_WITH_AGENTS)?.require_success()?;
+    add("certificates/s while the agents are connected", round.rate());
 
     progress("rotating the root");
     let started = wait::now();
@@ -129,6 +146,28 @@ fn measure(build: &Build, factor: usize, idle: Duration, add: &mut dyn FnMut(&st
     primary.server(&follower).kill();
     add("restart, s", restart(&mut primary, &follower));
     Ok(())
+}
+
+/// Attributes the growth of the servers' anonymous memory to the items that were added in the meantime.
+struct MemoryGrowth<'a> {
+    processes: &'a [u32],
+    pause: Duration,
+    last_mib: f64,
+}
+
+impl<'a> MemoryGrowth<'a> {
+    fn new(processes: &'a [u32], pause: Duration) -> anyhow::Result<Self> {
+        Ok(Self { processes, pause, last_mib: mean_memory(processes)?.anonymous_mib })
+    }
+
+    /// Waits until the servers have compacted their logs, and divides one server's growth by `items`.
+    fn kib_per_item(&mut self, items: usize) -> anyhow::Result<f64> {
+        thread::sleep(self.pause);
+
+        let before_mib = self.last_mib;
+        self.last_mib = mean_memory(self.processes)?.anonymous_mib;
+        Ok((self.last_mib - before_mib) * 1024.0 / items as f64)
+    }
 }
 
 fn time_reads(client: &Http, path: &str, condition: &str, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {

@@ -32,7 +32,7 @@ use tonic::{Request, transport::Channel};
 use crate::{
     figures::{Figures, progress},
     issuing::{CLIENTS, Workload, text},
-    process::{cpu_seconds, mean_cpu_percent, mean_memory_mib},
+    process::{cpu_seconds, mean_cpu_percent, mean_memory},
     scale::fleet::Fleet,
 };
 
@@ -83,7 +83,7 @@ fn measure(arguments: &TrafficArguments, figures: &mut Figures) -> anyhow::Resul
     // Issuing grows the state, so the memory is measured first.
     let record_idle = |figures: &mut Figures, column| -> anyhow::Result<()> {
         figures.add(column, "idle CPU per server, %", mean_cpu_percent(&servers, REPORT_INTERVAL)?);
-        figures.add(column, "memory per server, MiB", mean_memory_mib(&servers)?);
+        figures.add(column, "memory per server, MiB", mean_memory(&servers)?.resident_mib);
         Ok(())
     };
     thread::sleep(REPORT_INTERVAL);

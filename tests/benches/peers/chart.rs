@@ -22,7 +22,7 @@ pub(super) fn render(figures: &Figures, rows: &[String]) -> String {
             y += LINE_HEIGHT;
             let median = samples.median();
             let (min, max) = samples.range();
-            let color = if title == "carrack" { "#4c8fe0" } else { "#aab2bd" };
+            let color = if title.starts_with("carrack") { "#4c8fe0" } else { "#aab2bd" };
             let title = title.replace('&', "&amp;").replace('<', "&lt;");
             elements.extend([
                 format!(r#"<text x="12" y="{y}" dy="5">{title}</text>"#),

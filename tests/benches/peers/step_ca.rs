@@ -3,7 +3,7 @@
 
 use std::{fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use bytes::Bytes;
 use carrack_authority::key::{KeyKind, Signer};
 use carrack_base::{
@@ -11,9 +11,8 @@ use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
 };
 use carrack_tests::{http::runtime, ports::free_address, processes::ServerProcesses, program, tls};
-use http_body_util::{BodyExt, Full};
-use hyper::{Request, StatusCode, client::conn::http1};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
+use hyper::Request;
 use rcgen::KeyPair;
 use rustls::{
     RootCertStore,
@@ -23,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::{
     CSR, CSRS, Deployment, csr, new_spiffe_id, run_program,
-    tls_load::{Chain, SigningApi, client_builder, dial},
+    tls_load::{Chain, HttpsConnection, SigningApi},
 };
 use crate::issuing::{new_service, text};
 
@@ -131,7 +130,7 @@ impl SignRoute {
 }
 
 impl SigningApi for SignRoute {
-    type Connection = http1::SendRequest<Full<Bytes>>;
+    type Connection = HttpsConnection;
     type Request = Bytes;
     type Response = Vec<u8>;
 
@@ -146,21 +145,12 @@ impl SigningApi for SignRoute {
     }
 
     async fn connect(&self) -> anyhow::Result<Self::Connection> {
-        let stream = dial(self.address, client_builder(&self.roots)?.with_no_client_auth()).await?;
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        Ok(sender)
+        HttpsConnection::open(self.address, &self.roots).await
     }
 
     async fn send(connection: &mut Self::Connection, body: Bytes) -> anyhow::Result<Vec<u8>> {
         let request = Request::post("/1.0/sign").header("host", "localhost").body(Full::new(body))?;
-        connection.ready().await?;
-        let response = connection.send_request(request).await?;
-
-        let status = response.status();
-        let body = response.into_body().collect().await?.to_bytes();
-        ensure!(status == StatusCode::CREATED, "step-ca responded with {status}: {}", String::from_utf8_lossy(&body));
-        Ok(body.to_vec())
+        connection.send(request).await
     }
 
     fn parse(response: Vec<u8>) -> anyhow::Result<Vec<Chain>> {

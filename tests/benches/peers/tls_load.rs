@@ -1,11 +1,15 @@
-//! Generates closed-loop load for products that sign only over TLS. Connecting, preparing the requests and verifying
-//! the certificates all happen outside of the measured time.
+//! Generates closed-loop load over TLS. Connecting, preparing the requests and verifying the certificates
+//! all happen outside of the measured time.
 
 use std::{cell::RefCell, collections::BTreeSet, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Context, ensure};
+use bytes::Bytes;
 use carrack_tests::tls;
 use futures::future::try_join_all;
+use http_body_util::{BodyExt, Full};
+use hyper::{Request, client::conn::http1};
+use hyper_util::rt::TokioIo;
 use rustls::{
     ClientConfig, ConfigBuilder, RootCertStore,
     client::WantsClientCert,
@@ -111,4 +115,27 @@ pub(super) async fn dial(address: SocketAddr, config: ClientConfig) -> io::Resul
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     TlsConnector::from(Arc::new(config)).connect(ServerName::IpAddress(address.ip().into()), stream).await
+}
+
+/// An HTTP/1.1 connection over TLS, without a client certificate.
+pub(super) struct HttpsConnection(http1::SendRequest<Full<Bytes>>);
+
+impl HttpsConnection {
+    pub(super) async fn open(address: SocketAddr, roots: &Arc<RootCertStore>) -> anyhow::Result<Self> {
+        let stream = dial(address, client_builder(roots)?.with_no_client_auth()).await?;
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        Ok(Self(sender))
+    }
+
+    /// Sends a request that must succeed, and returns the body of the response.
+    pub(super) async fn send(&mut self, request: Request<Full<Bytes>>) -> anyhow::Result<Vec<u8>> {
+        self.0.ready().await?;
+        let response = self.0.send_request(request).await?;
+
+        let status = response.status();
+        let body = response.into_body().collect().await?.to_bytes();
+        ensure!(status.is_success(), "the server responded with {status}: {}", String::from_utf8_lossy(&body));
+        Ok(body.to_vec())
+    }
 }
