@@ -37,6 +37,7 @@ mod rotation;
 mod rotation_under_load;
 mod runbooks;
 mod sign_in;
+mod soak;
 mod terraform;
 mod upgrade;
 mod vault;

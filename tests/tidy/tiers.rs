@@ -8,8 +8,8 @@ use cargo_metadata::{MetadataCommand, Package};
 use super::{files::root, scan::tokens};
 
 /// The modules of `tests/foreign` that have a stage of the same name in `.ci/full`.
-const MODULE_STAGES: [&str; 9] =
-    ["upgrade", "providers", "packaging", "guest", "openapi", "chaos", "runbooks", "libraries", "peers"];
+const MODULE_STAGES: [&str; 10] =
+    ["upgrade", "providers", "packaging", "guest", "openapi", "chaos", "soak", "runbooks", "libraries", "peers"];
 /// The stage that runs only on request, because CI cannot install its programs.
 const OPTIONAL_STAGE: &str = "peers";
 
