@@ -139,6 +139,9 @@ class LocalCluster(Cluster):
         webhook = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/carrack-injector-intercept.carrack"
         wait_for("the webhook's caBundle", lambda: self.call("GET", webhook)["webhooks"][0]["clientConfig"].get("caBundle"))
 
+        # kube-proxy refuses connections to the Service until it has noticed that the servers are ready.
+        wait_for("the servers' Service", lambda: self.run("carrack intention list"))
+
     def apply(self, namespace, objects):
         self.shell(f"kubectl create namespace {namespace} --dry-run=client --output json | kubectl apply --filename -")
         self.shell(f"kubectl apply --namespace {namespace} --filename -", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
