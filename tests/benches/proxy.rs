@@ -53,6 +53,9 @@ pub(crate) struct ProxyArguments {
     /// Number of repetitions of each round
     #[arg(long, default_value_t = 3)]
     repeat: usize,
+    /// Measure only carrack, so that no other proxy has to be installed
+    #[arg(long)]
+    no_peers: bool,
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
@@ -99,7 +102,7 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
 
 fn measure_throughput(host: &Host, arguments: &ProxyArguments) -> anyhow::Result<Vec<ThroughputRound>> {
     let sink = Sink::start(&[])?;
-    let kinds = Vec::from_iter(SidecarKind::installed().filter(|kind| !kind.parses_http()));
+    let kinds = Vec::from_iter(SidecarKind::selected(arguments).filter(|kind| !kind.parses_http()));
 
     let mut rounds = Vec::new();
     for &kind in kinds.iter().cycle().take(kinds.len() * arguments.repeat) {

@@ -42,7 +42,7 @@ struct CpuTime {
 
 pub(super) fn measure(host: &Host, arguments: &ProxyArguments) -> anyhow::Result<Vec<CostRound>> {
     let application = start_application()?;
-    let kinds = Vec::from_iter(SidecarKind::installed());
+    let kinds = Vec::from_iter(SidecarKind::selected(arguments));
 
     let mut rounds = Vec::new();
     for &kind in kinds.iter().cycle().take(kinds.len() * arguments.repeat) {

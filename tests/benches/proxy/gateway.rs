@@ -14,6 +14,7 @@ use std::{
 use anyhow::Context;
 use carrack_tests::{
     ports::free_address,
+    program,
     proxy::{Proxy, client_hello},
     wait,
 };
@@ -56,8 +57,11 @@ pub(super) fn measure(directory: &Path, arguments: &ProxyArguments) -> anyhow::R
          backend sink\n server s {to_sink}\nbackend responder\n server s {responder}\n"
     );
     fs::write(&configuration, text)?;
-    // Skip HAProxy if it is not installed.
-    let haproxy = Command::new("haproxy").arg("-f").arg(&configuration).stdout(Stdio::null()).spawn().ok().map(Killed);
+    let haproxy = if !arguments.no_peers && program::on_path("haproxy").is_some() {
+        Some(Killed(Command::new("haproxy").arg("-f").arg(&configuration).stdout(Stdio::null()).spawn()?))
+    } else {
+        None
+    };
 
     let mut routers = vec![("carrack gateway", own, gateway.process_id())];
     if let Some(Killed(process)) = &haproxy {

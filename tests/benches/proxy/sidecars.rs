@@ -14,7 +14,7 @@ use carrack_tests::{
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{Killed, allow_api_to_web, grant_identity, start_socket_agent};
+use super::{Killed, ProxyArguments, allow_api_to_web, grant_identity, start_socket_agent};
 
 /// The path of nginx's TCP stream module on Debian.
 const NGINX_STREAM: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
@@ -32,13 +32,15 @@ pub(super) enum SidecarKind {
 }
 
 impl SidecarKind {
-    pub(super) fn installed() -> impl Iterator<Item = Self> {
+    pub(super) fn selected(arguments: &ProxyArguments) -> impl Iterator<Item = Self> {
         let all = [Self::Carrack, Self::Envoy, Self::HaProxy, Self::Nginx, Self::CarrackHttp, Self::EnvoyHttp];
 
         all.into_iter().filter(|kind| match kind {
+            Self::Carrack | Self::CarrackHttp => true,
+            _ if arguments.no_peers => false,
+            Self::Envoy | Self::EnvoyHttp => true,
             Self::HaProxy => program::on_path("haproxy").is_some(),
             Self::Nginx => Path::new(NGINX_STREAM).exists(),
-            _ => true,
         })
     }
 
