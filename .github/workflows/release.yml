@@ -32,7 +32,7 @@ jobs:
           - { architecture: amd64, runner: ubuntu-24.04 }
           - { architecture: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 180
     # The packages can require the glibc version that they are built with. Debian 12 has glibc 2.36.
     container: rust:1.95-bookworm
     steps:
@@ -45,7 +45,13 @@ jobs:
 
       - run: apt-get update && apt-get install --yes jq
 
-      - run: packaging/build deb && packaging/build tarball
+      - run: rustup component add llvm-tools
+
+      - name: Build the packages
+        run: |
+          binary=$(packaging/optimize)
+          packaging/build deb --binary "$binary"
+          packaging/build tarball --binary "$binary"
 
       - uses: actions/upload-artifact@v7
         with:
