@@ -66,6 +66,8 @@ pub enum RecoveryCommand {
     DeclineSwitchover(SwitchoverId),
     /// Lifts the fencing of a primary whose target has declined.
     CancelSwitchover(SwitchoverId),
+    /// Precedes a former primary's handback in place of [`Self::PrepareResync`], if the primary sends no inheritance.
+    EndReplicationHold,
 }
 
 impl RecoveryCommand {
@@ -76,7 +78,7 @@ impl RecoveryCommand {
             Self::PromoteMutual { .. } | Self::Certify(_) => "primary.promote",
             Self::DismissLostChanges => "lost-changes.dismiss",
             Self::PromoteTarget { .. } | Self::DeclineSwitchover(_) | Self::CancelSwitchover(_) => "primary.switchover",
-            Self::PrepareResync { .. } | Self::SpendToken(_) => return None,
+            Self::PrepareResync { .. } | Self::SpendToken(_) | Self::EndReplicationHold => return None,
         })
     }
 }
@@ -96,4 +98,6 @@ pub enum RecoveryRecord {
     UnlistedLostChanges(u64),
     DeclinedSwitchover(SwitchoverId),
     SpentToken(Digest),
+    /// This former primary replicates nothing until its new primary requests the handback.
+    ReplicationHold,
 }

@@ -366,7 +366,7 @@ impl State {
             RecoveryCommand::Follow { former, primary, history, is_former_member } => {
                 self.follow_successor(change, former, (primary, history), *is_former_member)
             }
-            RecoveryCommand::StepDown { primary } => self.attach(change, primary, false),
+            RecoveryCommand::StepDown { primary } => self.attach_with_token(change, primary, false),
             RecoveryCommand::PromoteMutual { root_key, history, pauses_before_activation } => {
                 self.promote_mutual(change, root_key.as_ref(), history, *pauses_before_activation)
             }
@@ -381,6 +381,7 @@ impl State {
             }
             RecoveryCommand::DeclineSwitchover(id) => self.decline_switchover(change, id),
             RecoveryCommand::CancelSwitchover(id) => self.cancel_switchover(change, id),
+            RecoveryCommand::EndReplicationHold => Ok(self.recovery.end_replication_hold()),
         }
     }
 }

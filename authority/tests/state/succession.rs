@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, State,
-    federation::AdmitDatacenter,
+    federation::{AdmitDatacenter, Cursor, ReplicationUpdate, Table, TableUpdate, next_update},
     id::NodeId,
     issuance::trust::JwtKey,
     key::{KeyKind, PublicKey},
@@ -68,6 +68,15 @@ fn reattach(joiner: &mut State, primary: &mut State) {
     hand_back(joiner, primary);
 }
 
+/// The first update of `table` that `primary` sends to a datacenter that has just switched to it.
+fn first_update(primary: &State, table: Table) -> Command {
+    let from = Cursor::default();
+    let TableUpdate { change, to, is_all } = next_update(primary, table, &from).unwrap();
+
+    let primary = datacenter_info(primary).cluster;
+    Command::ReplicateFromPrimary(Box::new(ReplicationUpdate { primary, table, from, to, change, is_all }))
+}
+
 #[test]
 fn the_history_starts_only_when_every_datacenter_has_level_6() {
     assert!(federation_at(5)[0].recovery().history().is_empty());
@@ -97,6 +106,34 @@ fn a_primary_that_missed_a_switchover_is_fenced_and_reattaches_without_a_removal
 
     reattach(&mut with_write, &mut dc2);
     assert_eq!(lost_changes(&with_write), [format!("the creation of the policy `{}`", policy(7002).name)]);
+}
+
+#[test]
+fn a_former_primary_that_is_still_a_member_replicates_nothing_before_its_handback() {
+    let federation = synchronized();
+    let mut stale = federation[0].clone();
+    let [_, mut dc2, _] = switched_over(federation);
+    declare_rollback(&mut stale);
+    done(&mut stale, put_policy(2));
+
+    let mut fenced = stale.clone();
+    done(&mut fenced, Command::Supersede { datacenter: name("dc2"), cluster: datacenter_info(&dc2).cluster });
+
+    let primary = dc2.own_datacenter().unwrap();
+    done(&mut stale, RecoveryCommand::StepDown { primary: primary.clone() }.into());
+    done(&mut fenced, Command::Reattach { primary: Box::new(primary), is_successor: false });
+
+    for switched in [&stale, &fenced] {
+        let restarted = State::from_records(switched.to_records()).unwrap();
+        assert_eq!(outcome_of(&restarted, first_update(&dc2, Table::Policies)), "invalid");
+    }
+
+    // A primary below level 6 sends no inheritance.
+    done(&mut fenced, RecoveryCommand::EndReplicationHold.into());
+    assert_eq!(outcome_of(&fenced, first_update(&dc2, Table::Policies)), "done");
+
+    reattach(&mut stale, &mut dc2);
+    assert_eq!(lost_changes(&stale), [format!("the creation of the policy `{}`", policy(7002).name)]);
 }
 
 #[test]

@@ -107,6 +107,7 @@ impl State {
 
         let position = self.recovery.replica_position(&self.federation);
         self.recovery.keep_positions(position, copy);
+        self.recovery.end_replication_hold();
         self.recovery.drop_unfenced_switchover();
         self.federation.restart_replication();
         change.touch(WatchKey::Replication);

@@ -43,7 +43,25 @@ impl State {
         is_successor: bool,
     ) -> Result<Outcome, Rejection> {
         self.check_may_reattach()?;
-        self.attach(change, primary, is_successor)
+        self.attach_with_token(change, primary, is_successor)
+    }
+
+    /// Like [`Self::attach`], before the primary has received the token.
+    pub(super) fn attach_with_token(
+        &mut self,
+        change: &mut ApplyContext,
+        primary: &Datacenter,
+        is_successor: bool,
+    ) -> Result<Outcome, Rejection> {
+        let was_primary = self.cluster.primary().is_none();
+        self.attach(change, primary, is_successor)?;
+
+        // A primary that still lists this datacenter replicates to it until the token arrives. That would overwrite
+        // this datacenter's own writes before they are handed back or listed as lost.
+        if was_primary && self.cluster.supports(PRIMARY_HISTORY) {
+            self.recovery.start_replication_hold();
+        }
+        Ok(Outcome::Done)
     }
 
     /// Switches this secondary from the cluster `former` to a primary that has succeeded it.

@@ -37,6 +37,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let ReplicationUpdate { table, change: received, .. } = update;
         self.federation.check_next_update(&self.cluster, update)?;
+        self.recovery.check_no_replication_hold()?;
         self.check_replicated_change(*table, received)?;
 
         let before = self.state_before_losses(update);

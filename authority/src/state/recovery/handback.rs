@@ -11,7 +11,7 @@ use crate::{
     revocation::tombstone::Lineage,
     roots::root::{Ca, Root, RootPhase},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, FederationState, RevocationState, RootsState},
+    state::{ApplyContext, ClusterState, FederationState, RevocationState, RootsState, check},
 };
 
 impl RecoveryState {
@@ -27,6 +27,30 @@ impl RecoveryState {
     /// Returns whether this datacenter has switched to another primary and has not replicated its tokens yet.
     pub const fn is_reattaching(&self) -> bool {
         self.former_position.is_some()
+    }
+
+    /// Returns whether this former primary must not replicate before its new primary has requested the handback.
+    pub const fn has_replication_hold(&self) -> bool {
+        self.has_replication_hold
+    }
+
+    pub(in crate::state) const fn start_replication_hold(&mut self) {
+        self.has_replication_hold = true;
+    }
+
+    pub(in crate::state) const fn end_replication_hold(&mut self) -> Outcome {
+        self.has_replication_hold = false;
+        Outcome::Done
+    }
+
+    pub(in crate::state) fn check_no_replication_hold(&self) -> Result<(), Rejection> {
+        if !self.has_replication_hold {
+            return Ok(());
+        }
+
+        let reason = "this former primary must first hand back its records, and the primary has not requested them \
+            yet. If this lasts, restart one server with a new federation token (docs/runbooks/reattach.md)";
+        Err(check::invalid("the replicated data", reason))
     }
 
     /// Rejects revoking or tainting a retired root that a handback may need. The lost primary may have activated that

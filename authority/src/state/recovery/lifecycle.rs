@@ -28,6 +28,7 @@ impl RecoveryState {
             // An interrupted reattachment continues.
             former_position: _,
             former_copy: _,
+            has_replication_hold: _,
             lossy_resync: _,
             // A stale primary must not outrank its successor, so a recovery appends no epoch.
             history: _,
@@ -64,6 +65,7 @@ impl RecoveryState {
             awaited_handbacks,
             former_position,
             former_copy,
+            has_replication_hold,
             lossy_resync,
             promotion_certificate,
             // The caller appends an epoch.
@@ -88,6 +90,7 @@ impl RecoveryState {
         *switchover = None;
         *former_position = None;
         *former_copy = None;
+        *has_replication_hold = false;
         *lossy_resync = None;
         *promotion_certificate = None;
         *awaited_handbacks = federation.datacenter_names().cloned().collect();
@@ -121,6 +124,7 @@ impl RecoveryState {
             // The tables are resynchronized from the new primary instead.
             lossy_resync: _,
             // These facts still hold.
+            has_replication_hold: _,
             declined_switchover: _,
             spent_tokens: _,
             lost_changes: _,
@@ -186,6 +190,7 @@ impl RecoveryState {
             staged_restore: _,
             former_position: _,
             former_copy: _,
+            has_replication_hold: _,
             lossy_resync: _,
             lost_changes: _,
             unlisted_lost_changes: _,
@@ -219,6 +224,7 @@ impl RecoveryState {
             spent_tokens: _,
             rollback: _,
             former_copy: _,
+            has_replication_hold: _,
             lossy_resync: _,
             lost_changes: _,
             unlisted_lost_changes: _,

@@ -32,6 +32,7 @@ impl RecoveryState {
             spent_tokens,
             rollback,
             former_copy,
+            has_replication_hold,
             lossy_resync,
             lost_changes,
             unlisted_lost_changes,
@@ -54,6 +55,7 @@ impl RecoveryState {
             lossy_resync.clone().map(RecoveryRecord::LossyResync),
             unless_default(unlisted_lost_changes).map(RecoveryRecord::UnlistedLostChanges),
             declined_switchover.clone().map(RecoveryRecord::DeclinedSwitchover),
+            has_replication_hold.then_some(RecoveryRecord::ReplicationHold),
         ];
         let lost = lost_changes.iter().cloned().map(RecoveryRecord::LostChange);
         let spent = spent_tokens.iter().copied().map(RecoveryRecord::SpentToken);
@@ -110,6 +112,9 @@ impl RecoveryState {
                 ensure_unique("the declined switchover", self.declined_switchover.replace(id))
             }
             RecoveryRecord::SpentToken(secret) => push(&mut self.spent_tokens, secret),
+            RecoveryRecord::ReplicationHold => {
+                ensure_unique("the replication hold", replace(&mut self.has_replication_hold, true).then_some(()))
+            }
         }
     }
 

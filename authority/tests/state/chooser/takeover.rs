@@ -55,7 +55,11 @@ impl Chooser<'_> {
                 RecoveryCommand::PromoteMutual { root_key, history, pauses_before_activation: self.once_in(2) }
             }
             (3, _) => RecoveryCommand::PrepareResync { primary: former, inheritance: peer.inheritance() },
-            (4, _) => self.of(&[RecoveryCommand::DismissLostChanges, RecoveryCommand::SpendToken(digest("spent"))]),
+            (4, _) => self.of(&[
+                RecoveryCommand::DismissLostChanges,
+                RecoveryCommand::SpendToken(digest("spent")),
+                RecoveryCommand::EndReplicationHold,
+            ]),
             (5, Some(id)) => RecoveryCommand::DeclineSwitchover(id),
             (6, Some(id)) => RecoveryCommand::CancelSwitchover(id),
             (7, Some(id)) => {

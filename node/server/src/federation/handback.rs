@@ -49,6 +49,8 @@ pub(crate) async fn hand_back(
         let command = RecoveryCommand::PrepareResync { primary: primary.cluster, inheritance };
         propose(&context.replica, command.into()).await?;
         state = context.replica.read_linearizable(Instant::now() + RESPONSE_TIMEOUT).await?.state.clone();
+    } else if state.recovery().has_replication_hold() {
+        propose(&context.replica, RecoveryCommand::EndReplicationHold.into()).await?;
     }
 
     let result = handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), &state).await;

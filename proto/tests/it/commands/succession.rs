@@ -82,6 +82,7 @@ pub(crate) fn commands() -> Vec<Command> {
         RecoveryCommand::PromoteTarget { id: switchover_id(), providers: Vec::new(), keys },
         RecoveryCommand::DeclineSwitchover(switchover_id()),
         RecoveryCommand::CancelSwitchover(switchover_id()),
+        RecoveryCommand::EndReplicationHold,
     ];
 
     let parts = [HandbackPart::History(history), HandbackPart::ForbiddenPromotions([name("dc3")].into())];
@@ -113,6 +114,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         RecoveryRecord::UnlistedLostChanges(23),
         RecoveryRecord::DeclinedSwitchover(switchover_id()),
         RecoveryRecord::SpentToken(Digest([24; 32])),
+        RecoveryRecord::ReplicationHold,
     ];
 
     let kinds = [
