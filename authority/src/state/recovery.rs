@@ -65,7 +65,7 @@ pub struct RecoveryState {
     rollback: Option<Arc<Rollback>>,
     /// Like `former_position`, for every table, and with the cluster whose log it refers to.
     former_copy: Option<Arc<LogPosition>>,
-    /// Whether this former primary has reattached with a token, and was not asked for its handback yet.
+    /// Whether this former primary has reattached with a token, and waits for the request for its handback.
     has_replication_hold: bool,
     lossy_resync: Option<Arc<LossyResync>>,
     lost_changes: OrdSet<LostChange>,
