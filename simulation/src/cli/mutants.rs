@@ -4,7 +4,7 @@
 mod build;
 mod catalog;
 
-use std::{fs, iter, num::NonZeroUsize, path::Path, pin::pin, thread::available_parallelism};
+use std::{collections::BTreeSet, fs, iter, num::NonZeroUsize, path::Path, pin::pin, thread::available_parallelism};
 
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -55,9 +55,17 @@ impl MutantsArgs {
 
         let bar = bar(Some(chosen.len() as u64));
         let mut caught = 0;
+        let mut verified_seeds = BTreeSet::new();
         for &mutant in &chosen {
             bar.set_message(mutant.name.clone());
             let detection = runtime.block_on(self.find_seed(&build, mutant))?;
+
+            // Many mutants share a seed, and its run without a mutant is always the same.
+            if let Some(detection) = &detection
+                && verified_seeds.insert(detection.seed)
+            {
+                runtime.block_on(verify_without_mutant(&build, detection.seed))?;
+            }
             bar.suspend(|| print_status(&describe(mutant, detection.as_ref())));
 
             if let Some(detection) = detection {
@@ -80,8 +88,7 @@ impl MutantsArgs {
         Ok(caught == chosen.len())
     }
 
-    /// Returns the first seed that fails with the mutant and passes without it. The seed in the mutant's file is tried
-    /// first.
+    /// Returns the first seed that fails with the mutant. The seed in the mutant's file is tried first.
     async fn find_seed(&self, build: &MutatedBuild, mutant: &Mutant) -> anyhow::Result<Option<MutantDetection>> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
         let from = self.from.unwrap_or((mutant.seed - mutant.seed % SEEDS_PER_BLOCK).max(1));
@@ -90,26 +97,27 @@ impl MutantsArgs {
         let specs = seeds.map(|seed| RunSpec { build: Some(build.with_active(mutant)), ..RunSpec::from_seed(seed) });
 
         let mut results = pin!(runner::run_in_order(specs, jobs));
-        let detection = loop {
-            let Some(result) = results.next().await.transpose()? else { return Ok(None) };
+        while let Some(result) = results.next().await.transpose()? {
             // A seed whose process exits without a report has not caught the mutant, because it names no violated
             // invariant.
             if let Some(violation) = result.violation().filter(|violation| violation.invariant != runner::PROCESS) {
-                break MutantDetection { seed: result.spec.seed, invariant: violation.invariant.clone() };
+                return Ok(Some(MutantDetection { seed: result.spec.seed, invariant: violation.invariant.clone() }));
             }
-        };
-
-        let control =
-            runner::run_one(RunSpec { build: Some(build.clone()), ..RunSpec::from_seed(detection.seed) }).await?;
-        ensure!(
-            control.report.is_some_and(|report| report.violations.is_empty()),
-            "seed {} does not pass with all mutants inactive. If it passes in `cargo simulate replay`, an edit changes behavior \
-             without its switch",
-            detection.seed
-        );
-
-        Ok(Some(detection))
+        }
+        Ok(None)
     }
+}
+
+/// Checks that a seed passes while no mutant is active. Otherwise its failure proves nothing about a mutant.
+async fn verify_without_mutant(build: &MutatedBuild, seed: u64) -> anyhow::Result<()> {
+    let control = runner::run_one(RunSpec { build: Some(build.clone()), ..RunSpec::from_seed(seed) }).await?;
+
+    ensure!(
+        control.report.is_some_and(|report| report.violations.is_empty()),
+        "seed {seed} does not pass with all mutants inactive. If it passes in `cargo simulate replay`, an edit changes \
+         behavior without its switch"
+    );
+    Ok(())
 }
 
 /// A seed that detects a mutant, and the invariant that it violates.
