@@ -101,11 +101,9 @@ pub fn respond_to_datacenter(state: &State, revoked: &RemovedDatacenter) -> Comp
     replace_roots(state, &|root| revoked.roots.contains(&root.material.id))
 }
 
-/// Plans the next step towards replacing a root that another primary has revoked while it was active here.
+/// Plans the next step towards replacing a root that another primary has revoked or tainted while it was active here.
 pub fn respond_to_revoked_root(state: &State) -> CompromiseStep {
-    replace_roots(state, &|root| {
-        state.cluster().primary().is_none() && state.revocation().was_root_revoked(&root.material.id)
-    })
+    replace_roots(state, &|root| state.was_root_banned_elsewhere(root))
 }
 
 /// Plans the next step towards replacing the roots under which an attacker can sign.

@@ -5,6 +5,7 @@ use carrack_authority::{
     federation::Table,
     id::{FeatureLevel, Revision},
     levels::readers::Reader,
+    plan::compromise::{CompromiseStep, respond_to_revoked_root},
     recovery::{command::RecoveryCommand, promotion::PromotionLimit},
     time::Timestamp,
 };
@@ -249,4 +250,11 @@ fn a_tainted_root_that_is_active_again_after_a_rollback_must_be_replaced() {
     }
     assert_eq!(survivor.roots().mesh().bundle().len(), 1, "a rollback adopts no root");
     assert!(survivor.is_active_root_unusable());
+    assert_eq!(respond_to_revoked_root(&survivor), CompromiseStep::Rotate);
+
+    rotate_to(&mut survivor, "third root", "third issuer");
+    assert_eq!(respond_to_revoked_root(&survivor), CompromiseStep::Taint(first));
+
+    done(&mut survivor, Command::TaintRoot { root: first, reason: "compromise".into() });
+    assert_eq!(respond_to_revoked_root(&survivor), CompromiseStep::Close);
 }

@@ -53,12 +53,17 @@ impl State {
     }
 
     /// Returns whether a compromised server or a revoked datacenter can sign under this root, or whether another
-    /// primary has revoked it.
+    /// primary has revoked or tainted it.
     pub fn is_root_compromised(&self, root: &Root) -> bool {
         self.revocation.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
             || self.revocation.revoked_datacenter_under(&self.cluster, &root.material.id).is_some()
-            || (self.cluster.primary().is_none() && self.revocation.was_root_revoked(&root.material.id))
-            || self.has_lost_taint(root)
+            || self.was_root_banned_elsewhere(root)
+    }
+
+    /// Returns whether this primary has learned from another datacenter that the root was revoked or tainted.
+    pub fn was_root_banned_elsewhere(&self, root: &Root) -> bool {
+        let was_revoked = self.cluster.primary().is_none() && self.revocation.was_root_revoked(&root.material.id);
+        was_revoked || self.has_lost_taint(root)
     }
 
     /// Returns the roots that must leave the trust bundle before their leaves expire: those that are compromised or

@@ -71,8 +71,9 @@ impl Task for CompromiseTask {
                 }
             }
 
-            let result = self.advance(state, respond_to_revoked_root(state), None, "another primary revoked it").await;
-            let step = failures.check("a root that another primary has revoked", result);
+            let reason = "another primary revoked or tainted it";
+            let result = self.advance(state, respond_to_revoked_root(state), None, reason).await;
+            let step = failures.check("a root that another primary has revoked or tainted", result);
             failures.into_result(step.unwrap_or(Step::Idle(CHECK_INTERVAL)))
         }
         .boxed()

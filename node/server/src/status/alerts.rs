@@ -93,6 +93,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
             format!("compromised root {id} (the revoked datacenter {} can sign under it)", revoked.name)
         }
         _ if state.revocation().was_root_revoked(&id) => format!("root {id}, which another datacenter has revoked,"),
+        _ if state.was_root_banned_elsewhere(root) => format!("root {id}, whose taint this datacenter has missed,"),
         _ if is_being_replaced || tainted.is_some_and(|taint| taint.is_compromised) => format!("compromised root {id}"),
         _ if let Some(revoked) = state.roots().revoked_root_behind(state.cluster(), &id) => {
             return Some(cross_signer_problem(state, root, revoked));
