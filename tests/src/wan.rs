@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::http::runtime;
+use crate::{http::runtime, ports::free_address};
 
 /// Size of the read buffer.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -77,6 +77,24 @@ impl Wan {
     pub fn recorded_traffic(&self) -> Vec<u8> {
         self.0.recorded_traffic.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
+}
+
+/// Starts a relay that forwards its first connection to `server` and refuses all later ones. Returns its address.
+///
+/// # Panics
+/// Panics if no port is free.
+pub fn relay_one_connection(server: SocketAddr) -> SocketAddr {
+    // A later listener could take an ephemeral port once this one has closed it.
+    let address = free_address();
+    let listener = runtime().block_on(TcpListener::bind(address)).expect("failed to bind a loopback port");
+
+    runtime().spawn(async move {
+        let (stream, _) = listener.accept().await.expect("failed to accept a connection");
+        drop(listener);
+
+        connect(&Wan::new(Duration::ZERO).0, stream, server).await;
+    });
+    address
 }
 
 async fn accept(state: Arc<WanState>, listener: TcpListener, server: SocketAddr) {

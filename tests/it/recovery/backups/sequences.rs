@@ -1,15 +1,17 @@
 //! Combines recovery procedures, each of which starts from a state that an earlier one has left behind.
 
+use carrack_server::enroll::federation_token::FederationTokenText;
 use carrack_tests::{
     backup::{Operator, go_on_alone, recover},
     cluster::Cluster,
     command::expect_failure,
     http::put,
     json::text,
-    roots,
+    roots, rotation,
     server::Start,
     status::{wait_for_problem, wait_for_problems, wait_until_resolved},
     tokens, wait,
+    wan::relay_one_connection,
 };
 use serde_json::{Value, json};
 
@@ -79,6 +81,35 @@ fn a_survivor_that_missed_a_switchover_is_fenced_and_reattaches_with_one_token()
 }
 
 #[test]
+fn an_interrupted_reattachment_replicates_nothing_and_continues_with_a_new_token() {
+    let operator = Operator::new();
+    let mut dc1 = operator.form(3);
+    let dc2 = secondary_with_key("dc2", &dc1, &operator);
+    wait_for_history(&dc1);
+
+    dc1.server("c").stop();
+    switch_over(&operator, &dc2, "dc2", &[]).expect_output();
+    go_on_alone(&mut dc1, "c");
+    wait_for_problem(&dc1, "primary_superseded", "federation token --datacenter dc1");
+    let later_token = tokens::create(&dc2.client(), &json!({}));
+
+    // The first connection fetches the primary's description. A second one would redeem the token.
+    let mut federation_token: FederationTokenText = dc2.federation_token("dc1").parse().unwrap();
+    federation_token.addresses = vec![relay_one_connection(dc2.any().grpc).to_string()];
+    dc1.servers[0].kill();
+    dc1.servers[0].start(Start::Reattach(&federation_token.expose_text()));
+
+    wait_for_problem(&dc1, "primary_unreachable", "restart one server with a new federation token");
+    assert!(dc1.any().client().with_token(tokens::secret(&later_token)).read("/v1/acl/token/self").is_err());
+
+    reattach(&mut dc1, "dc1", &dc2);
+    wait_for_token(&dc1, &later_token, true);
+    for cluster in [&dc1, &dc2] {
+        wait_for_problems(cluster, |problems| problems == "[]");
+    }
+}
+
+#[test]
 fn a_survivor_regains_withdrawals_and_safeguards_and_other_changes_are_listed() {
     let operator = Operator::new();
     let mut dc1 = operator.form(3);
@@ -115,6 +146,32 @@ fn a_survivor_regains_withdrawals_and_safeguards_and_other_changes_are_listed() 
         wait_for_problems(cluster, |problems| problems == "[]");
     }
     assert!(!dc1.any().data_directory().join("rolled-back").exists());
+}
+
+#[test]
+fn a_survivor_reports_and_replaces_an_active_root_whose_taint_it_has_missed() {
+    let mut dc1 = Cluster::form(3);
+    let dc2 = Cluster::builder(1).secondary("dc2", &dc1).form();
+    let tainted_root = roots::active_id(&dc1);
+    wait_for_history(&dc1);
+
+    // A certificate in use keeps the tainted root in the trust bundle.
+    let files = tempfile::tempdir().unwrap();
+    dc1.carrack(&["leaf", "get", "web", "--out", &files.path().join("web").to_string_lossy()]).expect_output();
+    dc1.server("c").stop();
+    rotation::wait_until_over(&dc1, rotation::rotate(&dc1, &[]));
+    dc1.carrack(&["ca", "taint", "--root", &tainted_root]).expect_output();
+
+    // The survivor regains the halt, which delays its response.
+    dc1.carrack(&["ca", "halt"]).expect_output();
+    go_on_alone(&mut dc1, "c");
+    wait_for_problem(&dc1, "root_compromised", "is still active");
+
+    dc1.carrack(&["ca", "unhalt"]).expect_output();
+    wait::until("both datacenters to activate a new root", || {
+        let [primary_root, secondary_root] = [&dc1, &dc2].map(roots::active_id);
+        wait::holds(primary_root != tainted_root && primary_root == secondary_root, || primary_root)
+    });
 }
 
 #[test]
