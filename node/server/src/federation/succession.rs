@@ -75,8 +75,13 @@ impl Task for SuccessionTask {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };
 
-            // Each step costs a linearizable read, so a healthy secondary waits here.
             if self.is_replicating() {
+                // The status reports an earlier error until a step succeeds.
+                if self.context.status.task_errors.error_for(self.name()).is_some() {
+                    return Ok(Step::Acted);
+                }
+
+                // Each step costs a linearizable read, so a healthy secondary waits here.
                 while self.is_replicating() {
                     sleep(QUERY_INTERVAL).await;
                 }
