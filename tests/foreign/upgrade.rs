@@ -308,6 +308,26 @@ fn an_offboarding_finds_a_level_5_sign_in_and_counts_the_tokens_that_it_created(
     assert_eq!([&earlier, &later].map(is_valid), [true, false]);
 }
 
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn a_promoted_datacenter_reattaches_to_a_level_2_primary() {
+    let mut primary = Cluster::builder(1).program(&released::LEVEL_2.carrack()).form();
+    let mut promoted = Cluster::builder(1).secondary("dc2", &primary).form();
+
+    primary.kill_all();
+    promoted.carrack(&["federation", "promote"]).expect_output();
+    primary.servers[0].start(Start::Again);
+    primary.servers[0].wait_until_ready();
+
+    primary.carrack(&["federation", "remove", "dc2"]).expect_output();
+    let federation_token = primary.federation_token("dc2");
+    promoted.servers[0].kill();
+    promoted.servers[0].start(Start::Reattach(&federation_token));
+
+    write(&primary, "/v1/acl/policy", || json!({ "Name": "later" }));
+    wait::until("the policy to replicate", || promoted.client().read("/v1/acl/policy/name/later"));
+}
+
 /// Upgrades five servers one at a time, while an agent and clients use them.
 fn upgrade_under_load(release: Release) {
     let released = &*release.carrack();

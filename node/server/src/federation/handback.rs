@@ -49,8 +49,8 @@ pub(crate) async fn hand_back(
         let command = RecoveryCommand::PrepareResync { primary: primary.cluster, inheritance };
         propose(&context.replica, command.into()).await?;
         state = context.replica.read_linearizable(Instant::now() + RESPONSE_TIMEOUT).await?.state.clone();
-    } else if state.recovery().has_replication_hold() {
-        propose(&context.replica, RecoveryCommand::EndReplicationHold.into()).await?;
+    } else {
+        end_replication_hold(context, &state).await?;
     }
 
     let result = handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), &state).await;
@@ -63,6 +63,14 @@ pub(crate) async fn hand_back(
     result?;
 
     log::info!(primary = %primary.name, "handed back this datacenter's revocations, roots and issuers to the primary");
+    Ok(())
+}
+
+/// Lets this datacenter replicate from a new primary that sends no inheritance.
+pub(crate) async fn end_replication_hold(context: &ServerContext, state: &State) -> Result<(), StepError> {
+    if state.recovery().has_replication_hold() {
+        propose(&context.replica, RecoveryCommand::EndReplicationHold.into()).await?;
+    }
     Ok(())
 }
 

@@ -23,7 +23,11 @@ use tonic::{Code, transport::Channel};
 use super::datacenter_report;
 use crate::{
     context::ServerContext,
-    federation::{handback::hand_back, switchover::reattach_if_primary_moved, wan::WanChannels},
+    federation::{
+        handback::{end_replication_hold, hand_back},
+        switchover::reattach_if_primary_moved,
+        wan::WanChannels,
+    },
 };
 
 /// Interval between polls of the other servers, and between reports of an idle secondary.
@@ -185,6 +189,13 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
             && let Err(error) = reattach_if_primary_moved(context, state, primary).await
         {
             log::warn!(error = describe(&*error), "cannot reattach to the primary's successor; retrying");
+        }
+
+        // A primary of feature level 2 lacks this service, so it never requests the handback that ends the hold.
+        if response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented)
+            && let Err(error) = end_replication_hold(context, state).await
+        {
+            log::warn!(error = describe(&*error), "cannot start replicating from the primary; retrying");
         }
         response.map_err(|status| failure_reason(&status))
     };
