@@ -17,6 +17,7 @@ use crate::{
     id::{Digest, KeyId, Revision},
     key::Der,
     roots::{external_ca::ProviderWrite, root::SealedKey},
+    time::Timestamp,
 };
 
 /// Number of used federation tokens that a datacenter remembers. Each server's configuration can hold one.
@@ -66,7 +67,7 @@ pub enum RecoveryCommand {
     DeclineSwitchover(SwitchoverId),
     /// Lifts the fencing of a primary whose target has declined.
     CancelSwitchover(SwitchoverId),
-    /// Precedes a former primary's handback in place of [`Self::PrepareResync`], if the primary sends no inheritance.
+    /// Takes the place of [`Self::PrepareResync`] after a reattachment, if the new primary sends no inheritance.
     EndReplicationHold,
 }
 
@@ -98,6 +99,8 @@ pub enum RecoveryRecord {
     UnlistedLostChanges(u64),
     DeclinedSwitchover(SwitchoverId),
     SpentToken(Digest),
-    /// This former primary replicates nothing until its new primary requests the handback.
+    /// This datacenter replicates nothing until its new primary requests the handback.
     ReplicationHold,
+    /// The time of the latest rollback or recovery of this secondary's primary.
+    PrimaryRollback(Timestamp),
 }

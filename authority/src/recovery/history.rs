@@ -18,11 +18,23 @@ pub struct LogPosition {
     /// The cluster whose log has these revisions.
     pub cluster: Uuid,
     pub revisions: BTreeMap<Table, Revision>,
+    pub branch: LogBranch,
+}
+
+/// Identifies the part of a primary's log that a position refers to. A datacenter can be the primary more than once,
+/// and it reuses revisions after a rollback, so the revisions of two branches are not comparable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogBranch {
+    /// The epoch in which the datacenter became the primary, or `None` if that is unknown.
+    pub epoch: Option<Uuid>,
+    /// The time of the primary's latest rollback or recovery.
+    pub rolled_back_at: Option<Timestamp>,
 }
 
 impl LogPosition {
     pub fn new(cluster: Uuid, revision_of: impl Fn(Table) -> Revision) -> Self {
-        Self { cluster, revisions: Table::ALL.map(|table| (table, revision_of(table))).into() }
+        let revisions = Table::ALL.map(|table| (table, revision_of(table))).into();
+        Self { cluster, revisions, branch: LogBranch::default() }
     }
 
     /// Returns the position of a copy that has every write of `cluster`.
@@ -103,6 +115,16 @@ impl PrimaryHistory {
         Some((&pair[0], &pair[1]))
     }
 
+    /// Returns the epoch in which `cluster` became the primary, if it still is the primary.
+    pub(crate) fn accession_of(&self, cluster: Uuid) -> Option<&Epoch> {
+        self.epochs.iter().rev().take_while(|epoch| epoch.cluster == cluster).last()
+    }
+
+    /// Returns how much of each former primary's log its successor had, starting with the latest.
+    pub(crate) fn inherited_positions(&self) -> impl Iterator<Item = &LogPosition> {
+        self.epochs.iter().rev().filter_map(|epoch| epoch.inherited.as_ref())
+    }
+
     /// Returns whether this history continues after the latest epoch of `earlier`. Nothing extends an empty history.
     pub fn extends(&self, earlier: &Self) -> bool {
         let (Some(end), Some((_, before_latest))) = (earlier.latest(), self.epochs.split_last()) else { return false };
@@ -147,6 +169,8 @@ pub struct Succession {
     pub history: PrimaryHistory,
     /// The certificate of the primary's succession key, or `None` if it has no recovery key.
     pub key: Option<Der>,
+    /// See [`LogBranch::rolled_back_at`].
+    pub rolled_back_at: Option<Timestamp>,
 }
 
 #[cfg(test)]

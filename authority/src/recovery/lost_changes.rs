@@ -17,10 +17,13 @@ pub const REWRITTEN_MAX: usize = 2_048;
 /// A primary's description of the state from which it has continued.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inheritance {
-    /// How much of each primary's log it has, including its own log. It may lack all of a log that is not listed.
+    /// How much of each primary's log it has, including its own log. It may lack all of a branch that is not listed.
     pub positions: Vec<LogPosition>,
     /// The keys of the latest records that it has written or deleted since. Such a write is deliberate, and no loss.
     pub rewritten: BTreeSet<Uuid>,
+    /// The cluster whose log it has taken over, if that takeover has not expired. It can interpret the position of a
+    /// handback only in this log or in its own.
+    pub takeover_log: Option<Uuid>,
 }
 
 /// A resynchronization that may overwrite changes which only this datacenter has.

@@ -37,6 +37,7 @@ use crate::{
         takeover::{ReplicaPosition, Rollback, Takeover},
     },
     spiffe::Name,
+    time::Timestamp,
 };
 
 /// The takeover or restore in progress.
@@ -63,9 +64,11 @@ pub struct RecoveryState {
     /// The digests of the latest federation tokens that this datacenter has used, oldest first.
     spent_tokens: Arc<Vec<Digest>>,
     rollback: Option<Arc<Rollback>>,
+    /// The time of the latest rollback or recovery of this secondary's primary.
+    primary_rollback: Option<Timestamp>,
     /// Like `former_position`, for every table, and with the cluster whose log it refers to.
     former_copy: Option<Arc<LogPosition>>,
-    /// Whether this former primary has reattached with a token, and waits for the request for its handback.
+    /// Whether this datacenter has reattached to another primary with a token, and waits for the handback request.
     has_replication_hold: bool,
     lossy_resync: Option<Arc<LossyResync>>,
     lost_changes: OrdSet<LostChange>,

@@ -29,7 +29,7 @@ pub(crate) fn synchronized() -> [State; 3] {
     [dc1, dc2, dc3]
 }
 
-fn put_token(number: u128) -> Command {
+pub(crate) fn put_token(number: u128) -> Command {
     Command::PutToken { expected: Revision(0), token: token(7000 + number) }
 }
 
@@ -37,11 +37,11 @@ pub(crate) fn put_policy(number: u128) -> Command {
     Command::PutPolicy { expected: Revision(0), policy: policy(7000 + number) }
 }
 
-fn delete_token(number: u128) -> Command {
+pub(crate) fn delete_token(number: u128) -> Command {
     Command::DeleteToken { accessor: accessor(7000 + number) }
 }
 
-fn has_token(state: &State, number: u128) -> bool {
+pub(crate) fn has_token(state: &State, number: u128) -> bool {
     state.access().acl().token(accessor(7000 + number), Timestamp::EPOCH).is_some()
 }
 

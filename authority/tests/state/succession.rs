@@ -17,10 +17,12 @@ use carrack_authority::{
 
 use crate::{
     federation::{federation_token, follow_all},
-    rollbacks::{declare_rollback, hand_back, lost_changes, put_policy, synchronized},
+    rollbacks::{
+        declare_rollback, delete_token, hand_back, has_token, lost_changes, put_policy, put_token, synchronized,
+    },
     rotations::done,
     scenario::{datacenter_info, federation_at},
-    switchover::{fence_for_dc2, outcome_of},
+    switchover::{fence_for, fence_for_dc2, outcome_of, recovered},
     world::*,
 };
 
@@ -54,6 +56,21 @@ fn switched_over(federation: [State; 3]) -> [State; 3] {
     [dc1, dc2, dc3]
 }
 
+/// Switches `secondary` from the cluster of `former` to `successor`, without a token or a handback.
+fn follow_successor(secondary: &mut State, former: &State, successor: &State) {
+    let command = RecoveryCommand::Follow {
+        former: datacenter_info(former).cluster,
+        primary: successor.own_datacenter().unwrap(),
+        history: successor.recovery().history().clone(),
+        is_former_member: true,
+    };
+    done(secondary, command.into());
+}
+
+fn lost_policy(number: u128) -> [String; 1] {
+    [format!("the creation of the policy `{}`", policy(7000 + number).name)]
+}
+
 /// Reattaches `joiner` to `primary` with a token.
 fn reattach(joiner: &mut State, primary: &mut State) {
     let facts = datacenter_info(joiner);
@@ -66,6 +83,12 @@ fn reattach(joiner: &mut State, primary: &mut State) {
     done(joiner, RecoveryCommand::StepDown { primary: primary.own_datacenter().unwrap() }.into());
     done(primary, Command::ReattachDatacenter(Box::new(AdmitDatacenter { secret: token.secret, facts })));
     hand_back(joiner, primary);
+}
+
+/// Like [`reattach`], for a secondary that `primary` still lists.
+fn reattach_secondary(joiner: &mut State, primary: &mut State) {
+    done(primary, Command::RemoveDatacenter { name: datacenter_info(joiner).name });
+    reattach(joiner, primary);
 }
 
 /// The first update of `table` that `primary` sends to a datacenter that has just switched to it.
@@ -105,7 +128,7 @@ fn a_primary_that_missed_a_switchover_is_fenced_and_reattaches_without_a_removal
     assert_eq!(lost_changes(&stale), [""; 0]);
 
     reattach(&mut with_write, &mut dc2);
-    assert_eq!(lost_changes(&with_write), [format!("the creation of the policy `{}`", policy(7002).name)]);
+    assert_eq!(lost_changes(&with_write), lost_policy(2));
 }
 
 #[test]
@@ -133,7 +156,169 @@ fn a_former_primary_that_is_still_a_member_replicates_nothing_before_its_handbac
     assert_eq!(outcome_of(&fenced, first_update(&dc2, Table::Policies)), "done");
 
     reattach(&mut stale, &mut dc2);
-    assert_eq!(lost_changes(&stale), [format!("the creation of the policy `{}`", policy(7002).name)]);
+    assert_eq!(lost_changes(&stale), lost_policy(2));
+}
+
+#[test]
+fn a_secondary_of_another_primary_replicates_nothing_before_its_handback() {
+    let [dc1, mut dc2, dc3] = synchronized();
+    let mut unmoved = dc2.clone();
+    follow_successor(&mut dc2, &dc1, &promoted(&dc3));
+
+    let reattachment = Command::Reattach { primary: Box::new(dc1.own_datacenter().unwrap()), is_successor: false };
+    done(&mut dc2, reattachment.clone());
+    assert_eq!(outcome_of(&dc2, first_update(&dc1, Table::Policies)), "invalid");
+
+    // A token also resumes a first join, for which the primary requests no handback.
+    done(&mut unmoved, reattachment);
+    assert_eq!(outcome_of(&unmoved, first_update(&dc1, Table::Policies)), "done");
+}
+
+#[test]
+fn a_secondary_lists_the_writes_of_an_undone_promotion_without_a_handback() {
+    let [dc1, mut dc2, dc3] = synchronized();
+    let mut dc3 = promoted(&dc3);
+    follow_successor(&mut dc2, &dc1, &dc3);
+    done(&mut dc3, put_policy(2));
+    hand_back(&mut dc2, &mut dc3);
+
+    // dc3 is rolled back to a secondary and names dc1, which has never learned of the promotion.
+    follow_successor(&mut dc2, &dc3, &dc1);
+    follow_all(&dc1, &mut dc2);
+    assert_eq!(lost_changes(&dc2), lost_policy(2));
+}
+
+#[test]
+fn a_promotion_that_missed_a_switchover_back_does_not_claim_the_later_writes() {
+    let [mut dc1, mut dc2, _] = switched_over(synchronized());
+    let id = fence_for(&mut dc2, &mut dc1);
+    let promotion = promotion_with_key(&id, &dc1);
+    done(&mut dc1, promotion.into());
+    done(&mut dc2, SwitchoverCommand::Reattach { id, primary: dc1.own_datacenter().unwrap() }.into());
+
+    // dc2 has all writes of dc1's first period as the primary, and none of its second.
+    done(&mut dc1, put_policy(2));
+    let mut dc2 = promoted(&dc2);
+
+    reattach(&mut dc1, &mut dc2);
+    assert_eq!(lost_changes(&dc1), lost_policy(2));
+}
+
+#[test]
+fn a_secondary_lists_the_writes_of_a_primary_that_was_rolled_back_after_its_switchover() {
+    let federation = synchronized();
+    let [mut stale, _, mut dc3] = federation.clone();
+    let [_, mut dc2, _] = switched_over(federation);
+
+    declare_rollback(&mut stale);
+    done(&mut stale, put_policy(2));
+    hand_back(&mut dc3, &mut stale);
+
+    reattach_secondary(&mut dc3, &mut dc2);
+    assert_eq!(lost_changes(&dc3), lost_policy(2));
+}
+
+#[test]
+fn a_second_rollback_does_not_hide_the_writes_of_a_stale_primary() {
+    let federation = synchronized();
+    let mut stale = federation[0].clone();
+    let [_, mut dc2, _] = switched_over(federation);
+
+    declare_rollback(&mut stale);
+    done(&mut stale, put_policy(2));
+    declare_rollback(&mut stale);
+
+    reattach(&mut stale, &mut dc2);
+    assert_eq!(lost_changes(&stale), lost_policy(2));
+}
+
+#[test]
+fn a_secondary_lists_its_writes_from_a_branch_that_its_primary_has_left() {
+    let [mut dc1, mut dc2, _] = synchronized();
+    let mut first_branch = dc1.clone();
+    for number in 100..200 {
+        done(&mut first_branch, put_policy(number));
+    }
+
+    declare_rollback(&mut dc1);
+    done(&mut dc1, put_policy(2));
+    hand_back(&mut dc2, &mut dc1);
+
+    declare_rollback(&mut first_branch);
+    hand_back(&mut dc2, &mut first_branch);
+    assert!(lost_changes(&dc2).contains(&lost_policy(2)[0]));
+}
+
+#[test]
+fn a_handback_does_not_hide_an_undeclared_rollback() {
+    let [dc1, dc2, mut dc3] = synchronized();
+    let mut dc2 = promoted(&dc2);
+    let mut reverted = dc2.clone();
+
+    follow_successor(&mut dc3, &dc1, &dc2);
+    hand_back(&mut dc3, &mut dc2);
+    done(&mut dc2, put_policy(2));
+    follow_all(&dc2, &mut dc3);
+
+    hand_back(&mut dc3, &mut reverted);
+    assert_eq!(lost_changes(&dc3), lost_policy(2));
+}
+
+#[test]
+fn a_position_in_another_log_deletes_no_token_of_a_recovered_primary() {
+    let [mut dc1, dc2, mut dc3] = synchronized();
+    let mut dc2 = promoted(&dc2);
+    done(&mut dc2, put_token(2));
+
+    // The log of the lost primary is longer than that of its successor.
+    while dc1.index() <= dc2.index() {
+        let number = dc1.index().into();
+        done(&mut dc1, put_token(number));
+    }
+    follow_all(&dc1, &mut dc3);
+
+    let mut dc2 = recovered(&dc2);
+    follow_successor(&mut dc3, &dc1, &dc2);
+    hand_back(&mut dc3, &mut dc2);
+    assert!(has_token(&dc2, 2));
+}
+
+#[test]
+fn a_position_from_before_a_rollback_deletes_no_token_of_a_promoted_primary() {
+    let [mut dc1, mut dc2, mut dc3] = synchronized();
+    let mut survivor = dc1.clone();
+    for number in 100..200 {
+        done(&mut dc1, put_token(number));
+    }
+    follow_all(&dc1, &mut dc3);
+
+    declare_rollback(&mut survivor);
+    done(&mut survivor, put_token(2));
+    hand_back(&mut dc2, &mut survivor);
+
+    let mut dc2 = promoted(&dc2);
+    follow_successor(&mut dc3, &dc1, &dc2);
+    hand_back(&mut dc3, &mut dc2);
+    assert!(has_token(&dc2, 2));
+    assert!(lost_changes(&dc3).contains(&format!("the creation of the token {}", accessor(7100))));
+}
+
+#[test]
+fn a_primary_whose_fence_is_lifted_regains_the_withdrawals_of_its_successor() {
+    let [mut dc1, dc2, mut dc3] = synchronized();
+    let mut dc2 = promoted(&dc2);
+    follow_successor(&mut dc3, &dc1, &dc2);
+    hand_back(&mut dc3, &mut dc2);
+    done(&mut dc2, delete_token(1));
+    follow_all(&dc2, &mut dc3);
+
+    done(&mut dc1, Command::Supersede { datacenter: name("dc2"), cluster: datacenter_info(&dc2).cluster });
+    done(&mut dc1, Command::RemoveDatacenter { name: name("dc2") });
+    assert!(dc1.recovery().awaits_handback(&name("dc3")));
+
+    follow_successor(&mut dc3, &dc2, &dc1);
+    hand_back(&mut dc3, &mut dc1);
+    assert!(!has_token(&dc1, 1));
 }
 
 #[test]
@@ -192,7 +377,7 @@ fn one_of_two_mutual_secondaries_is_promoted_and_keeps_the_other() {
     assert!(rolled_back.recovery().history().extends(dc2.recovery().history()));
 
     hand_back(&mut dc1, &mut rolled_back);
-    assert_eq!(lost_changes(&dc1), [format!("the creation of the policy `{}`", policy(7002).name)]);
+    assert_eq!(lost_changes(&dc1), lost_policy(2));
 }
 
 #[test]

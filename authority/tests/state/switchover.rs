@@ -16,7 +16,7 @@ use crate::{
     catalog::{native, register},
     federation::{federation_token, follow_all},
     rotations::done,
-    scenario::{Site, federation_at, outcome_code},
+    scenario::{Site, datacenter_info, federation_at, outcome_code},
     world::*,
 };
 
@@ -52,12 +52,19 @@ fn fenced() -> (SwitchoverId, [State; 3]) {
 }
 
 pub(crate) fn fence_for_dc2([mut dc1, mut dc2, dc3]: [State; 3]) -> (SwitchoverId, [State; 3]) {
-    let id = freeze(&mut dc1);
-
-    follow_all(&dc1, &mut dc2);
-    done(&mut dc2, SwitchoverCommand::Verify(id.clone()).into());
-    done(&mut dc1, fence(&id, &dc2).into());
+    let id = fence_for(&mut dc1, &mut dc2);
     (id, [dc1, dc2, dc3])
+}
+
+/// Performs the steps of a switchover that precede the promotion of `target`.
+pub(crate) fn fence_for(primary: &mut State, target: &mut State) -> SwitchoverId {
+    done(primary, SwitchoverCommand::Freeze { to: datacenter_info(target).name }.into());
+    let id = primary.recovery().frozen_by().unwrap().clone();
+
+    follow_all(primary, target);
+    done(target, SwitchoverCommand::Verify(id.clone()).into());
+    done(primary, fence(&id, target).into());
+    id
 }
 
 pub(crate) fn recovered(state: &State) -> State {

@@ -219,7 +219,8 @@ pub fn follow_response_from_wire(
             match table.history {
                 Some(history) => {
                     let key = table.succession_key.map(|key| der_from_wire(&key));
-                    let succession = Succession { history: history_from_wire(history)?, key };
+                    let rolled_back_at = table.rolled_back_at_ms.map(Timestamp);
+                    let succession = Succession { history: history_from_wire(history)?, key, rolled_back_at };
                     Change::DatacentersAndSuccession(known, forbidden, Box::new(succession))
                 }
                 None => Change::datacenters(known, forbidden),
@@ -365,6 +366,7 @@ fn datacenters_to_wire(
         forbidden_promotions: forbidden_promotions.iter().map(Name::to_string).collect(),
         history: succession.map(|succession| history_to_wire(&succession.history)),
         succession_key: succession.and_then(|succession| succession.key.as_ref()).map(der_to_wire),
+        rolled_back_at_ms: succession.and_then(|succession| succession.rolled_back_at).map(|time| time.0),
     })
 }
 

@@ -11,8 +11,9 @@ use crate::{
     levels::PRIMARY_HISTORY,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::{
-        history::LogPosition,
+        history::{LogBranch, LogPosition},
         lost_changes::{Inheritance, LostChange, LostEffect, LostKind, REWRITTEN_MAX},
+        takeover::{LostServers, ReplicaPosition},
     },
     spiffe::Name,
     state::{ApplyContext, RecordChange, State, StateRecord, check},
@@ -30,17 +31,20 @@ impl State {
         let Some(own) = self.cluster.identity().map(|own| own.id) else { return Inheritance::default() };
 
         // A datacenter that was rolled back to a secondary may have lost all that it wrote as a primary.
-        let own_position = match self.recovery.rollback() {
+        let mut own_position = match self.recovery.rollback() {
             Some(rollback) => rollback.position.clone().unwrap_or_else(|| LogPosition::new(own, |_| Revision(0))),
-            None => LogPosition::at_end(own),
+            // A secondary is beyond this position only after an undeclared rollback.
+            None => LogPosition::new(own, |_| Revision(self.index)),
         };
+        own_position.branch.epoch = self.recovery.branch_of(own).epoch;
 
         let mut positions = vec![own_position];
-        for inherited in self.recovery.history().epochs.iter().rev().filter_map(|epoch| epoch.inherited.as_ref()) {
-            if positions.iter().all(|later| later.cluster != inherited.cluster) {
-                positions.push(inherited.clone());
-            }
-        }
+        positions.extend(self.recovery.history().inherited_positions().cloned());
+
+        let takeover_log = self.recovery.takeover().map(|takeover| match takeover.lost {
+            LostServers::Own(_) => own,
+            LostServers::Primary(_, cluster) => cluster,
+        });
 
         // Every takeover and rollback empties the change histories.
         let histories = self.revisions.histories();
@@ -48,21 +52,28 @@ impl State {
         let changes = BTreeSet::from_iter(changes.into_iter().flatten());
         let rewritten = changes.into_iter().rev().take(REWRITTEN_MAX).map(|(_, key)| key).collect();
 
-        Inheritance { positions, rewritten }
+        Inheritance { positions, rewritten, takeover_log }
     }
 
     /// Returns the position of this datacenter's copies of the global tables, as `successor` must interpret it.
     pub(super) fn position_of_tables(&self, successor: &Name) -> Option<LogPosition> {
         let Some(primary) = self.cluster.primary() else {
             let own = self.cluster.identity()?.id;
-            return Some(LogPosition::new(own, |table| self.last_own_change(table, successor)));
+            let position = LogPosition::new(own, |table| self.last_own_change(table, successor));
+
+            // `last_own_change` describes the restored tables, which are on the branch from before the rollback.
+            let restored = self.recovery.rollback().and_then(|rollback| rollback.position.as_ref());
+            let rolled_back_at = restored.and_then(|restored| restored.branch.rolled_back_at);
+            let branch = LogBranch { rolled_back_at, ..self.recovery.branch_of(own) };
+            return Some(LogPosition { branch, ..position });
         };
         if let Some(copy) = self.recovery.former_copy() {
             return Some(copy.clone());
         }
 
         let primary = self.federation.datacenter(primary)?.cluster;
-        Some(LogPosition::new(primary, |table| self.federation.replication_progress(table).cursor.revision))
+        let position = LogPosition::new(primary, |table| self.federation.replication_progress(table).cursor.revision);
+        Some(LogPosition { branch: self.recovery.branch_of(primary), ..position })
     }
 
     /// Returns the revision of a primary's last change to a table.
@@ -97,21 +108,71 @@ impl State {
         check::at_most("rewritten records", inheritance.rewritten.len(), REWRITTEN_MAX)?;
         let copy = self.cluster.primary().and_then(|name| self.position_of_tables(name)).unwrap_or_default();
 
-        let inherited = inheritance.positions.iter().find(|position| position.cluster == copy.cluster);
-        for table in OVERWRITTEN_TABLES {
-            let revision = copy.revision(table);
-            if revision == UNREPLICATED || inherited.is_none_or(|position| revision > position.revision(table)) {
-                self.recovery.expect_losses(table, &inheritance.rewritten);
-            }
-        }
+        let inherited = self.find_comparable(&copy, &inheritance.positions);
+        self.expect_losses_beyond(&copy, inherited, &inheritance.rewritten);
 
-        let position = self.recovery.replica_position(&self.federation);
+        // The primary deletes the tokens and roots that a newer copy lacks. A revision of another log or another branch
+        // could make an older copy look newer. In its own log, the primary accounts for the branches itself.
+        let is_other_branch =
+            inherited.is_none() && inheritance.positions.iter().any(|position| position.cluster == copy.cluster);
+        let is_inherited_log = inheritance.takeover_log == Some(copy.cluster) && !is_other_branch;
+        let position = if copy.cluster == *primary || is_inherited_log {
+            self.recovery.replica_position(&self.federation)
+        } else {
+            ReplicaPosition::default()
+        };
+
         self.recovery.keep_positions(position, copy);
         self.recovery.end_replication_hold();
         self.recovery.drop_unfenced_switchover();
         self.federation.restart_replication();
         change.touch(WatchKey::Replication);
         Ok(Outcome::Done)
+    }
+
+    /// Notes the tables in which this secondary may be ahead of the primary that it has just followed. That primary
+    /// requests no handback if it does not know that the secondary has replicated from another one.
+    pub(super) fn expect_losses_after_following(&mut self, primary: Uuid) {
+        let Some(copy) = self.recovery.former_copy().cloned() else { return };
+        if copy.cluster == primary {
+            return;
+        }
+
+        let positions = Vec::from_iter(self.recovery.history().inherited_positions().cloned());
+        let inherited = self.find_comparable(&copy, &positions);
+        self.expect_losses_beyond(&copy, inherited, &BTreeSet::new());
+    }
+
+    /// Returns the first of the primary's `positions` whose revisions are comparable with those of `copy`.
+    fn find_comparable<'a>(&self, copy: &LogPosition, positions: &'a [LogPosition]) -> Option<&'a LogPosition> {
+        let mut in_same_log = positions.iter().filter(|position| position.cluster == copy.cluster);
+
+        // A copy from before the history has no known branch.
+        if copy.branch.epoch.is_none() {
+            return in_same_log.next();
+        }
+
+        // The position of a former primary's own tables is valid both before and after its latest rollback.
+        let mut later_branch = copy.branch;
+        if self.cluster.identity().is_some_and(|own| own.id == copy.cluster) {
+            later_branch.rolled_back_at = self.recovery.rollback().map(|rollback| rollback.at);
+        }
+        in_same_log.find(|position| position.branch == copy.branch || position.branch == later_branch)
+    }
+
+    /// Notes the tables in which `copy` is ahead of the position that the primary has `inherited`.
+    fn expect_losses_beyond(
+        &mut self,
+        copy: &LogPosition,
+        inherited: Option<&LogPosition>,
+        rewritten: &BTreeSet<Uuid>,
+    ) {
+        for table in OVERWRITTEN_TABLES {
+            let revision = copy.revision(table);
+            if revision == UNREPLICATED || inherited.is_none_or(|position| revision > position.revision(table)) {
+                self.recovery.expect_losses(table, rewritten);
+            }
+        }
     }
 
     /// Returns a copy of this state if `update` may overwrite changes that only this secondary has.

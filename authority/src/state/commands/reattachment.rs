@@ -53,12 +53,13 @@ impl State {
         primary: &Datacenter,
         is_successor: bool,
     ) -> Result<Outcome, Rejection> {
-        let was_primary = self.cluster.primary().is_none();
+        let current = self.cluster.primary().and_then(|name| self.federation.datacenter(name));
+        let changes_primary = current.is_none_or(|current| current.cluster != primary.cluster);
         self.attach(change, primary, is_successor)?;
 
         // A primary that still lists this datacenter replicates to it until the token arrives. That would overwrite
-        // this datacenter's own writes before they are handed back or listed as lost.
-        if was_primary && self.cluster.supports(PRIMARY_HISTORY) {
+        // the changes that only this datacenter has, before they are handed back or listed as lost.
+        if changes_primary && self.cluster.supports(PRIMARY_HISTORY) {
             self.recovery.start_replication_hold();
         }
         Ok(Outcome::Done)
@@ -84,6 +85,7 @@ impl State {
         }
 
         self.recovery.set_history(change, history);
+        self.expect_losses_after_following(primary.cluster);
         Ok(Outcome::Done)
     }
 

@@ -203,7 +203,9 @@ impl State {
         self.require_phase(id, SwitchoverPhase::Verified)?;
         let (_, former) = self.prepare_promotion(change, root_key)?;
 
-        self.promote_parts(change, root_key, EpochCause::Switchover, Some(LogPosition::at_end(former.cluster)));
+        let branch = self.recovery.branch_of(former.cluster);
+        let inherited = LogPosition { branch, ..LogPosition::at_end(former.cluster) };
+        self.promote_parts(change, root_key, EpochCause::Switchover, Some(inherited));
         self.federation.put_secondary(change, &former);
 
         let lost = LostServers::Primary(former.name.clone(), former.cluster);

@@ -37,8 +37,9 @@ impl State {
     pub(crate) fn succession(&self) -> Option<Succession> {
         let history = self.recovery.history();
         let key = self.roots.succession_key().map(|key| key.certificate.clone());
+        let rolled_back_at = self.recovery.rollback().map(|rollback| rollback.at);
 
-        (!history.is_empty()).then(|| Succession { history: history.clone(), key })
+        (!history.is_empty()).then(|| Succession { history: history.clone(), key, rolled_back_at })
     }
 
     /// Decides how this primary responds to the claim of `claimant`. `is_promotion` is true if the claimant states that

@@ -29,7 +29,7 @@ impl RecoveryState {
         self.former_position.is_some()
     }
 
-    /// Returns whether this former primary must not replicate before its new primary has requested the handback.
+    /// Returns whether this datacenter must not replicate before its new primary has requested the handback.
     pub const fn has_replication_hold(&self) -> bool {
         self.has_replication_hold
     }
@@ -48,7 +48,7 @@ impl RecoveryState {
             return Ok(());
         }
 
-        let reason = "this former primary must first hand back its records, and the primary has not requested them \
+        let reason = "this datacenter must first hand back its records, and the primary has not requested them \
             yet. If this lasts, restart one server with a new federation token (docs/runbooks/reattach.md)";
         Err(check::invalid("the replicated data", reason))
     }

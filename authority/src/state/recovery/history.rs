@@ -13,7 +13,7 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     recovery::{
         command::SPENT_TOKENS_MAX,
-        history::{EPOCHS_MAX, Epoch, EpochCause, LogPosition, PrimaryHistory, Succession},
+        history::{EPOCHS_MAX, Epoch, EpochCause, LogBranch, LogPosition, PrimaryHistory, Succession},
         promotion::{PromotionCertificate, SIGNATURE_BYTES_MAX},
     },
     state::{ApplyContext, ClusterState, FederationState, check},
@@ -37,6 +37,12 @@ impl RecoveryState {
     /// otherwise, and a former primary could deny it to get its role back.
     pub fn has_spent_token(&self, secret: &Digest) -> bool {
         self.spent_tokens.contains(secret)
+    }
+
+    /// Returns the branch of the log that this datacenter replicates from `primary`, or writes as that primary.
+    pub(in crate::state) fn branch_of(&self, primary: Uuid) -> LogBranch {
+        let epoch = self.history.accession_of(primary).map(|epoch| epoch.id);
+        LogBranch { epoch, rolled_back_at: self.primary_rollback }
     }
 
     /// Returns whether a federation token may replace this primary's record of `member`.
@@ -124,6 +130,7 @@ impl RecoveryState {
         received: &Succession,
     ) {
         self.primary_succession_key.clone_from(&received.key);
+        self.primary_rollback = received.rolled_back_at;
 
         let is_earlier = received.history.is_empty() || self.history.extends(&received.history);
         if !(is_earlier && self.history.ends_with(primary)) {

@@ -37,6 +37,7 @@ impl RecoveryState {
             // The caller replaces this.
             rollback: _,
             // These facts still hold.
+            primary_rollback: _,
             declined_switchover: _,
             spent_tokens: _,
             lost_changes: _,
@@ -68,6 +69,7 @@ impl RecoveryState {
             has_replication_hold,
             lossy_resync,
             promotion_certificate,
+            primary_rollback,
             // The caller appends an epoch.
             history: _,
             // The certificate of this promotion is verified with it.
@@ -93,6 +95,7 @@ impl RecoveryState {
         *has_replication_hold = false;
         *lossy_resync = None;
         *promotion_certificate = None;
+        *primary_rollback = None;
         *awaited_handbacks = federation.datacenter_names().cloned().collect();
     }
 
@@ -119,6 +122,7 @@ impl RecoveryState {
             primary_succession_key,
             promotion_certificate,
             rollback,
+            primary_rollback,
             // The caller decides whether the new primary continues it.
             history: _,
             // The tables are resynchronized from the new primary instead.
@@ -145,6 +149,7 @@ impl RecoveryState {
         *former_copy = reattachment.copy.clone().map(Arc::new);
         *primary_succession_key = None;
         *promotion_certificate = None;
+        *primary_rollback = None;
 
         // This datacenter's log no longer has a copy elsewhere that it could await.
         if let Some(rollback) = rollback {
@@ -197,6 +202,7 @@ impl RecoveryState {
             primary_succession_key: _,
             promotion_certificate: _,
             spent_tokens: _,
+            primary_rollback: _,
         } = self;
 
         awaited_handbacks.remove(&removed.name);
@@ -223,6 +229,7 @@ impl RecoveryState {
             promotion_certificate: _,
             spent_tokens: _,
             rollback: _,
+            primary_rollback: _,
             former_copy: _,
             has_replication_hold: _,
             lossy_resync: _,

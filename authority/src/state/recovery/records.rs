@@ -31,6 +31,7 @@ impl RecoveryState {
             promotion_certificate,
             spent_tokens,
             rollback,
+            primary_rollback,
             former_copy,
             has_replication_hold,
             lossy_resync,
@@ -56,6 +57,7 @@ impl RecoveryState {
             unless_default(unlisted_lost_changes).map(RecoveryRecord::UnlistedLostChanges),
             declined_switchover.clone().map(RecoveryRecord::DeclinedSwitchover),
             has_replication_hold.then_some(RecoveryRecord::ReplicationHold),
+            primary_rollback.map(RecoveryRecord::PrimaryRollback),
         ];
         let lost = lost_changes.iter().cloned().map(RecoveryRecord::LostChange);
         let spent = spent_tokens.iter().copied().map(RecoveryRecord::SpentToken);
@@ -114,6 +116,9 @@ impl RecoveryState {
             RecoveryRecord::SpentToken(secret) => push(&mut self.spent_tokens, secret),
             RecoveryRecord::ReplicationHold => {
                 ensure_unique("the replication hold", replace(&mut self.has_replication_hold, true).then_some(()))
+            }
+            RecoveryRecord::PrimaryRollback(time) => {
+                ensure_unique("the primary's rollback", self.primary_rollback.replace(time))
             }
         }
     }

@@ -40,6 +40,11 @@ impl RecoveryState {
             position = unfinished.position.clone().or(position);
         }
 
+        // The restored tables continue the branch of the previous rollback, which a successor may have missed too.
+        if let Some(position) = &mut position {
+            position.branch.rolled_back_at = self.rollback.as_ref().map(|previous| previous.at);
+        }
+
         for name in secondaries {
             if self.awaited_handbacks.insert(name.clone()).is_none() {
                 awaited.insert(name);

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     id::Revision,
-    recovery::history::{Epoch, EpochCause, LogPosition, PrimaryHistory},
+    recovery::history::{Epoch, EpochCause, LogBranch, LogPosition, PrimaryHistory},
+    time::Timestamp,
 };
 
 use super::{
@@ -62,7 +63,13 @@ fn epoch_from_wire(epoch: wan::Epoch) -> Result<Epoch, MalformedMessage> {
 
 fn position_to_wire(position: &LogPosition) -> wan::LogPosition {
     let revisions = position.revisions.iter().map(|(table, revision)| (table_to_wire(*table).into(), revision.0));
-    wan::LogPosition { cluster: uuid_to_wire(position.cluster), revisions: revisions.collect() }
+
+    wan::LogPosition {
+        cluster: uuid_to_wire(position.cluster),
+        revisions: revisions.collect(),
+        epoch: position.branch.epoch.map(uuid_to_wire),
+        rolled_back_at_ms: position.branch.rolled_back_at.map(|time| time.0),
+    }
 }
 
 fn position_from_wire(position: wan::LogPosition) -> Result<LogPosition, MalformedMessage> {
@@ -71,5 +78,8 @@ fn position_from_wire(position: wan::LogPosition) -> Result<LogPosition, Malform
         revisions.insert(table_from_wire(table)?, Revision(revision));
     }
 
-    Ok(LogPosition { cluster: uuid_from_wire("cluster", &position.cluster)?, revisions })
+    let epoch = position.epoch.map(|epoch| uuid_from_wire("epoch", &epoch)).transpose()?;
+    let branch = LogBranch { epoch, rolled_back_at: position.rolled_back_at_ms.map(Timestamp) };
+
+    Ok(LogPosition { cluster: uuid_from_wire("cluster", &position.cluster)?, revisions, branch })
 }

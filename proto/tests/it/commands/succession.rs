@@ -9,7 +9,7 @@ use carrack_authority::{
     key::Der,
     recovery::{
         command::{RecoveryCommand, RecoveryRecord},
-        history::{Epoch, EpochCause, LogPosition, PrimaryHistory, Succession},
+        history::{Epoch, EpochCause, LogBranch, LogPosition, PrimaryHistory, Succession},
         lost_changes::{Inheritance, LossyResync, LostChange, LostEffect, LostKind},
         promotion::PromotionCertificate,
         switchover::SwitchoverId,
@@ -23,7 +23,8 @@ use uuid::Uuid;
 use super::{datacenter, name, sealed};
 
 fn position() -> LogPosition {
-    LogPosition::new(Uuid::from_u128(1), |table| Revision(table as u64))
+    let branch = LogBranch { epoch: Some(Uuid::from_u128(25)), rolled_back_at: Some(Timestamp(26)) };
+    LogPosition { branch, ..LogPosition::new(Uuid::from_u128(1), |table| Revision(table as u64)) }
 }
 
 pub(crate) fn succession() -> Succession {
@@ -43,7 +44,8 @@ pub(crate) fn succession() -> Succession {
         inherited: (cause == EpochCause::Promotion).then(position),
     });
 
-    Succession { history: PrimaryHistory { epochs: epochs.into() }, key: Some(Der::from(&[6][..])) }
+    let history = PrimaryHistory { epochs: epochs.into() };
+    Succession { history, key: Some(Der::from(&[6][..])), rolled_back_at: Some(Timestamp(27)) }
 }
 
 fn certificate() -> PromotionCertificate {
@@ -58,7 +60,11 @@ fn switchover_id() -> SwitchoverId {
 pub(crate) fn commands() -> Vec<Command> {
     let history = succession().history;
     let cluster = Uuid::from_u128(13);
-    let inheritance = Inheritance { positions: vec![position()], rewritten: [Uuid::from_u128(14)].into() };
+    let inheritance = Inheritance {
+        positions: vec![position()],
+        rewritten: [Uuid::from_u128(14)].into(),
+        takeover_log: Some(Uuid::from_u128(28)),
+    };
     let keys = vec![(KeyId([15; 20]), RootKeyLocation::Provider("vault-1".into()))];
 
     let recovery = [
@@ -115,6 +121,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         RecoveryRecord::DeclinedSwitchover(switchover_id()),
         RecoveryRecord::SpentToken(Digest([24; 32])),
         RecoveryRecord::ReplicationHold,
+        RecoveryRecord::PrimaryRollback(Timestamp(29)),
     ];
 
     let kinds = [
