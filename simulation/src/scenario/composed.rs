@@ -17,6 +17,10 @@ pub const OFFBOARDING_SEEDS: Range<u64> = 16 * SEEDS_PER_BLOCK..17 * SEEDS_PER_B
 /// The newest feature level that has no history of primaries.
 pub const OLDER_LEVEL: FeatureLevel = FeatureLevel(5);
 
+/// The seeds of a block below this number have no token with a dead address, because CI and the mutants depend on
+/// their traces.
+const DEAD_TOKEN_ADDRESS_FROM: u64 = 300;
+
 /// A run lasts for minutes and is mostly idle, so its cost depends on the number of steps and heartbeats.
 const TICK: Duration = Duration::from_millis(40);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
@@ -32,6 +36,9 @@ pub struct Composition {
     /// Whether the operator offboards a person. Older scenario files omit this field.
     #[serde(default)]
     pub has_offboarding: bool,
+    /// Whether the first address of each federation token drops all packets. Older scenario files omit this field.
+    #[serde(default)]
+    pub has_dead_token_address: bool,
 }
 
 impl Scenario {
@@ -44,7 +51,9 @@ impl Scenario {
         let datacenters = if has_liar || random.random_ratio(1, 2) { 3 } else { 2 };
         let has_older = !has_offboarding && random.random_ratio(1, 6);
         let older = has_older.then(|| random.random_range(0..datacenters));
-        self.composition = Some(Composition { older, liar: has_liar.then_some(datacenters - 1), has_offboarding });
+        let liar = has_liar.then_some(datacenters - 1);
+        let has_dead_token_address = self.seed % SEEDS_PER_BLOCK >= DEAD_TOKEN_ADDRESS_FROM && self.seed % 2 == 1;
+        self.composition = Some(Composition { older, liar, has_offboarding, has_dead_token_address });
 
         // Only a datacenter with three servers can lose its quorum, and one such datacenter doubles the cost of a run.
         let mut sizes = vec![1; datacenters];

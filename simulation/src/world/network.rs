@@ -11,10 +11,13 @@ use carrack_base::network::{
     relay::{BoxedRelayStream, RelayListener, RelayNetwork},
 };
 use carrack_ports::BoxedStream;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{self, BoxFuture, FutureExt};
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::shared::RunContext;
+
+/// An address that drops all packets, like that of a host without power.
+pub const DEAD_ADDRESS: &str = "dead-host:8503";
 
 /// Applies the scenario's latency between the servers of each datacenter, with a jitter of one fifth.
 pub fn delay_server_links(sim: &turmoil::Sim<'static>, shared: &RunContext) {
@@ -59,6 +62,10 @@ impl Network for SimulatedNetwork {
     }
 
     fn connect_with_local_address(&self, address: &str) -> BoxFuture<'static, io::Result<(BoxedStream, SocketAddr)>> {
+        if address == DEAD_ADDRESS {
+            return future::pending().boxed();
+        }
+
         let address = address.to_owned();
         async move {
             let stream = TcpStream::connect(address).await?;

@@ -51,6 +51,11 @@ impl ComposedOperator<'_> {
 
         let liar = self.composition.liar.expect("the run has no liar");
         let primary = self.script.primary;
+
+        // The operator may have just stopped the leader.
+        if self.shared.oldest_leader(primary).is_none() {
+            self.statuses().await?;
+        }
         let leader = self.shared.oldest_leader(primary).ok_or("the primary has no leader".to_owned())?;
         let is_forbidden = self.forbids_promotion(&leader, "", &datacenter_name(liar)).await == Some(true);
 

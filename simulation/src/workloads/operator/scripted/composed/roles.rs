@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use carrack_base::tls::CONNECT_TIMEOUT;
+use carrack_server::enroll::federation_token::FederationTokenText;
 use rand::RngExt;
 use serde_json::json;
 use tokio::time::sleep;
@@ -10,7 +12,7 @@ use super::ComposedOperator;
 use crate::{
     coverage::CoveragePoint,
     workloads::operator::scripted::{Outcome, switchovers::Attempt},
-    world::datacenter_name,
+    world::{datacenter_name, network::DEAD_ADDRESS},
 };
 
 const SWITCHOVER_STEPS: [&str; 4] = ["freeze", "verify", "fence", "promote"];
@@ -82,18 +84,35 @@ impl ComposedOperator<'_> {
 
         let mut created = self.try_request(primary, "PUT", path, Some(body.clone())).await;
         if created.is_none() {
+            // The runbook keeps a primary below feature level 6, which may ignore the token. The other one steps down
+            // only for a member, so the operator must not remove it.
+            let is_older = self.composition.older == Some(datacenter);
+            if is_older && self.status(datacenter).await.is_ok_and(|status| status.is_primary()) {
+                return Ok(());
+            }
+
             self.remove_datacenter(datacenter, primary).await;
             created = self.try_request(primary, "PUT", path, Some(body)).await;
         }
         let Some(created) = created else { return Ok(()) };
 
-        let token = created.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+        let parsed = created.json()["Token"].as_str().unwrap_or_default().parse::<FederationTokenText>();
+        let mut token = parsed.map_err(|error| format!("{error}"))?;
+        let mut patience = Duration::from_secs(3);
+
+        // Both requests of the reattachment then time out once. That leaves time for replication between the switch to
+        // the primary and the redemption of the token.
+        if self.composition.has_dead_token_address {
+            token.addresses.insert(0, DEAD_ADDRESS.into());
+            patience += CONNECT_TIMEOUT * 2;
+        }
+
         let server = self.choose(&self.shared.members(datacenter)).expect("the datacenter is down");
         self.history.extend(primary);
         server.will_reattach(token);
         self.script.restart(&server.host);
 
-        sleep(Duration::from_secs(3)).await;
+        sleep(patience).await;
         Ok(())
     }
 
