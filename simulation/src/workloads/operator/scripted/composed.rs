@@ -69,6 +69,8 @@ struct ComposedOperator<'a> {
     absent: Option<AbsentServer>,
     /// The hosts of the revoked servers, which never start again.
     revoked: Vec<String>,
+    /// The hosts of the servers that a survivor has removed.
+    removed: Vec<String>,
     switchovers: Vec<Attempt>,
     /// Whether the operator leaves a fenced switchover to the servers, instead of repeating the command.
     leaves_switchovers: bool,
@@ -99,6 +101,7 @@ impl ScriptedOperator {
             stopped: BTreeMap::new(),
             absent: None,
             revoked: Vec::new(),
+            removed: Vec::new(),
             switchovers: Vec::new(),
             has_unrecorded_rollback: false,
             is_settled: true,

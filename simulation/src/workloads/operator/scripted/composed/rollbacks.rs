@@ -92,6 +92,13 @@ impl ComposedOperator<'_> {
         }
         let AbsentServer { server, effects, epochs } = self.absent.take().expect("no server was stopped");
 
+        // Copies can bring back a server that an earlier survivor has removed. The other datacenters still reject it.
+        if self.removed.contains(&server.host) {
+            self.history.distrust_servers();
+        }
+        let peers = self.servers(server.datacenter).into_iter().filter(|peer| peer.host != server.host);
+        self.removed.extend(peers.map(|peer| peer.host.clone()));
+
         self.script.note(format!("lets {} go on alone", server.host));
         self.destroy(server.datacenter).await;
         server.will_go_on_alone().map_err(|error| format!("cannot create `go-on-alone`: {error}"))?;
