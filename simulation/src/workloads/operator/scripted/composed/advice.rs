@@ -219,7 +219,11 @@ impl ComposedOperator<'_> {
             self.resolve_surviving_token(&statuses[primary]).await?;
         }
 
-        if symptoms.take_due(&statuses[primary], &ROOT_PROBLEMS, REACTION) {
+        // Only a secondary reports a revoked issuer whose revocation the primary has lost.
+        let mut secondaries = statuses.iter().filter(|status| status.datacenter != primary);
+        if symptoms.take_due(&statuses[primary], &ROOT_PROBLEMS, REACTION)
+            || secondaries.any(|status| symptoms.take_due(status, &["revoked_issuer_trusted"], GRACE))
+        {
             self.replace_roots(&statuses[primary]).await;
         }
 
