@@ -112,7 +112,7 @@ impl State {
         self.expect_losses_beyond(&copy, inherited, &inheritance.rewritten);
 
         // The primary deletes the tokens and roots that a newer copy lacks. A revision of another log or another branch
-        // could make an older copy look newer. In its own log, the primary accounts for the branches itself.
+        // could rank an older copy as newer. In its own log, the primary accounts for the branches itself.
         let is_other_branch =
             inherited.is_none() && inheritance.positions.iter().any(|position| position.cluster == copy.cluster);
         let is_inherited_log = inheritance.takeover_log == Some(copy.cluster) && !is_other_branch;

@@ -191,7 +191,7 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
             log::warn!(error = describe(&*error), "cannot reattach to the primary's successor; retrying");
         }
 
-        // A primary of feature level 2 lacks this service, so it never requests the handback that ends the hold.
+        // A primary of feature level 2 lacks this service, so it never requests a handback to release the hold.
         if response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented)
             && let Err(error) = end_replication_hold(context, state).await
         {
