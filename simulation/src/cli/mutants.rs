@@ -16,6 +16,7 @@ use super::{
     one::RunSpec,
     progress::{bar, print_status},
     runner,
+    saved::{self, SavedScenario},
 };
 use crate::scenario::takeover::SEEDS_PER_BLOCK;
 
@@ -52,19 +53,20 @@ impl MutantsArgs {
         let chosen: Vec<&Mutant> =
             mutants.iter().filter(|mutant| self.only.is_empty() || self.only.contains(&mutant.name)).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let scenarios = SavedScenario::read_all(&root.join(saved::FOLDER))?;
 
         let bar = bar(Some(chosen.len() as u64));
         let mut caught = 0;
-        let mut verified_seeds = BTreeSet::new();
+        let mut verified_runs = BTreeSet::new();
         for &mutant in &chosen {
             bar.set_message(mutant.name.clone());
-            let detection = runtime.block_on(self.find_seed(&build, mutant))?;
+            let detection = runtime.block_on(self.find_seed(&build, mutant, &scenarios))?;
 
             // Many mutants share a seed, and its run without a mutant is always the same.
             if let Some(detection) = &detection
-                && verified_seeds.insert(detection.seed)
+                && verified_runs.insert(detection.run.arguments())
             {
-                runtime.block_on(verify_without_mutant(&build, detection.seed))?;
+                runtime.block_on(verify_without_mutant(&build, &detection.run))?;
             }
             bar.suspend(|| print_status(&describe(mutant, detection.as_ref())));
 
@@ -88,34 +90,46 @@ impl MutantsArgs {
         Ok(caught == chosen.len())
     }
 
-    /// Returns the first seed that fails with the mutant. The seed in the mutant's file is tried first.
-    async fn find_seed(&self, build: &MutatedBuild, mutant: &Mutant) -> anyhow::Result<Option<MutantDetection>> {
+    /// Returns the first seed that fails with the mutant. The seed in the mutant's file is tried first, and then
+    /// the saved `scenarios` with that seed, because a rare sequence of faults does not survive changes to the generator.
+    async fn find_seed(
+        &self,
+        build: &MutatedBuild,
+        mutant: &Mutant,
+        scenarios: &[SavedScenario],
+    ) -> anyhow::Result<Option<MutantDetection>> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
         let from = self.from.unwrap_or((mutant.seed - mutant.seed % SEEDS_PER_BLOCK).max(1));
         let others = (from..from.saturating_add(self.seeds)).filter(|seed| *seed != mutant.seed);
-        let seeds = iter::once(mutant.seed).chain(others);
-        let specs = seeds.map(|seed| RunSpec { build: Some(build.with_active(mutant)), ..RunSpec::from_seed(seed) });
+        let saved = scenarios.iter().filter(|saved| saved.scenario().seed == mutant.seed).cloned();
+
+        let specs = iter::once(RunSpec::from_seed(mutant.seed))
+            .chain(saved.map(RunSpec::saved))
+            .chain(others.map(RunSpec::from_seed))
+            .map(|spec| RunSpec { build: Some(build.with_active(mutant)), ..spec });
 
         let mut results = pin!(runner::run_in_order(specs, jobs));
         while let Some(result) = results.next().await.transpose()? {
             // A seed whose process exits without a report has not caught the mutant, because it names no violated
             // invariant.
             if let Some(violation) = result.violation().filter(|violation| violation.invariant != runner::PROCESS) {
-                return Ok(Some(MutantDetection { seed: result.spec.seed, invariant: violation.invariant.clone() }));
+                let invariant = violation.invariant.clone();
+                return Ok(Some(MutantDetection { seed: result.spec.scenario().seed, invariant, run: result.spec }));
             }
         }
         Ok(None)
     }
 }
 
-/// Checks that a seed passes while no mutant is active. Otherwise its failure proves nothing about a mutant.
-async fn verify_without_mutant(build: &MutatedBuild, seed: u64) -> anyhow::Result<()> {
-    let control = runner::run_one(RunSpec { build: Some(build.clone()), ..RunSpec::from_seed(seed) }).await?;
+/// Checks that a run passes while no mutant is active. Otherwise its failure proves nothing about a mutant.
+async fn verify_without_mutant(build: &MutatedBuild, run: &RunSpec) -> anyhow::Result<()> {
+    let control = runner::run_one(RunSpec { build: Some(build.clone()), ..run.clone() }).await?;
 
     ensure!(
         control.report.is_some_and(|report| report.violations.is_empty()),
-        "seed {seed} does not pass with all mutants inactive. If it passes in `cargo simulate replay`, an edit changes \
-         behavior without its switch"
+        "`replay {}` does not pass with all mutants inactive. If it passes in `cargo simulate`, an edit changes behavior \
+         without its switch",
+        run.arguments().join(" ")
     );
     Ok(())
 }
@@ -124,10 +138,13 @@ async fn verify_without_mutant(build: &MutatedBuild, seed: u64) -> anyhow::Resul
 struct MutantDetection {
     seed: u64,
     invariant: String,
+    run: RunSpec,
 }
 
 fn describe(mutant: &Mutant, detection: Option<&MutantDetection>) -> String {
-    let Some(MutantDetection { seed, invariant }) = detection else { return format!("{}: NOT CAUGHT", mutant.name) };
+    let Some(MutantDetection { seed, invariant, .. }) = detection else {
+        return format!("{}: NOT CAUGHT", mutant.name);
+    };
     let line = format!("{}: caught by {invariant} with seed {seed}", mutant.name);
     if (*seed, invariant) == (mutant.seed, &mutant.invariant) {
         line
