@@ -184,7 +184,7 @@ pub fn check_may_replicate(state: &State, datacenter: &Name) -> Result<(), Prima
     require_primary(state)?;
     if state.recovery().awaits_handback(datacenter) {
         return Err(refused(format!(
-            "the primary has taken over from lost servers, and is waiting for `{datacenter}` to hand back its \
+            "after a recovery or a change of primary, the primary is waiting for `{datacenter}` to hand back its \
              revocations and roots; this normally takes a few seconds"
         )));
     }

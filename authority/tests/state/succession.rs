@@ -6,6 +6,7 @@ use carrack_authority::{
     id::NodeId,
     issuance::trust::JwtKey,
     key::{KeyKind, PublicKey},
+    outcome::Outcome,
     recovery::{
         command::RecoveryCommand,
         history::PrimaryHistory,
@@ -13,6 +14,7 @@ use carrack_authority::{
         switchover::{SwitchoverCommand, SwitchoverId},
         takeover::{HandbackPart, RootKeyLocation},
     },
+    roots::rotation::PROGRESS_REPORT_INTERVAL,
 };
 
 use crate::{
@@ -314,6 +316,39 @@ fn a_primary_whose_fence_is_lifted_regains_the_withdrawals_of_its_successor() {
 
     done(&mut dc1, Command::Supersede { datacenter: name("dc2"), cluster: datacenter_info(&dc2).cluster });
     done(&mut dc1, Command::RemoveDatacenter { name: name("dc2") });
+    assert!(dc1.recovery().awaits_handback(&name("dc3")));
+
+    follow_successor(&mut dc3, &dc2, &dc1);
+    hand_back(&mut dc3, &mut dc1);
+    assert!(!has_token(&dc1, 1));
+}
+
+#[test]
+fn a_reattachment_regains_the_withdrawals_of_an_undone_promotion() {
+    let [mut dc1, mut rolled_back, mut dc3] = synchronized();
+    let report = Command::AnnounceProgress {
+        datacenter: name("dc3"),
+        cluster: datacenter_info(&dc3).cluster,
+        progress: Box::new(dc3.own_progress(|_| false)),
+    };
+    done(&mut dc1, report.clone());
+
+    let mut dc2 = promoted(&rolled_back);
+    follow_successor(&mut dc3, &dc1, &dc2);
+    hand_back(&mut dc3, &mut dc2);
+    done(&mut dc2, delete_token(1));
+    follow_all(&dc2, &mut dc3);
+
+    let later = dc1.now().plus(2 * PROGRESS_REPORT_INTERVAL);
+    assert_eq!(propose(&mut dc1, later, put_policy(2)), Outcome::Done);
+
+    // A secondary that still reports has followed no other primary.
+    let mut with_report = dc1.clone();
+    done(&mut with_report, report);
+    reattach_secondary(&mut rolled_back.clone(), &mut with_report);
+    assert!(!with_report.recovery().awaits_handback(&name("dc3")));
+
+    reattach_secondary(&mut rolled_back, &mut dc1);
     assert!(dc1.recovery().awaits_handback(&name("dc3")));
 
     follow_successor(&mut dc3, &dc2, &dc1);

@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use crate::{
-    levels::{EXPOSURE, PRIMARY_HISTORY, readers::Reader},
+    levels::EXPOSURE,
     outcome::{Outcome, Rejection},
     revocation::{
         REASON_BYTES_MAX, REVOKED_ISSUERS_MAX,
@@ -60,21 +60,10 @@ impl State {
         if let Some(removal) = removal {
             self.revocation.push_removal(change, &self.cluster, &self.roots, removal);
         }
-        if lifts_fence && self.cluster.supports(PRIMARY_HISTORY) {
-            self.await_followers_of_successor();
+        if lifts_fence {
+            self.await_possible_followers(|_, _| true);
         }
         Ok(Outcome::Done)
-    }
-
-    /// Requests the handback of each secondary that may have followed the removed successor without a token. Such a
-    /// secondary returns without a token too, and may be the only one that has the successor's withdrawals.
-    fn await_followers_of_successor(&mut self) {
-        for secondary in self.federation.datacenters() {
-            let reader = Reader::Datacenter(secondary.name.clone(), secondary.cluster);
-            if self.cluster.level_of(&reader) >= PRIMARY_HISTORY {
-                self.recovery.await_handback(&secondary.name);
-            }
-        }
     }
 
     /// Adds a removal that the secondary `sender` hands back. If a recovery has made that datacenter a member again,

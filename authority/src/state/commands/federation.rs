@@ -1,14 +1,21 @@
 //! Admits datacenters, and applies their reports about their servers.
 
+use std::time::Duration;
+
 use uuid::Uuid;
 
 use crate::{
     federation::{AdmitDatacenter, KnownServers},
+    levels::{PRIMARY_HISTORY, readers::Reader},
     outcome::{Outcome, Rejection},
     recovery::history::EpochCause,
+    roots::rotation::PROGRESS_REPORT_INTERVAL,
     spiffe::Name,
     state::{ApplyContext, State},
 };
+
+/// A secondary whose latest report is older than this has missed a report, and may be following another primary.
+const REPORT_OVERDUE_AFTER: Duration = PROGRESS_REPORT_INTERVAL.saturating_add(Duration::from_secs(5));
 
 impl State {
     /// Admits an existing datacenter, and waits for its handback. A token that was created for a member replaces that
@@ -35,8 +42,30 @@ impl State {
         admitted.admit_datacenter(change, admit)?;
         admitted.recovery.await_handback(name);
         admitted.recovery.append_epoch(change, &self.cluster, EpochCause::Reattachment(admit.facts.cluster), None);
+
+        // A rollback may have undone a promotion of that datacenter before this primary learned of it.
+        admitted.await_possible_followers(|state, secondary| {
+            let report = state.roots.progress_of(secondary);
+            report.is_some_and(|report| change.now.since(report.received_at) > REPORT_OVERDUE_AFTER)
+        });
+
         *self = admitted;
         Ok(Outcome::Done)
+    }
+
+    /// Requests the handback of each secondary that may have followed another primary without a token. Such a secondary
+    /// returns without a token too, and may be the only one that has that primary's withdrawals.
+    pub(super) fn await_possible_followers(&mut self, may_have_left: impl Fn(&Self, &Name) -> bool) {
+        if !self.cluster.supports(PRIMARY_HISTORY) {
+            return;
+        }
+
+        for secondary in self.federation.datacenters() {
+            let reader = Reader::Datacenter(secondary.name.clone(), secondary.cluster);
+            if self.cluster.level_of(&reader) >= PRIMARY_HISTORY && may_have_left(self, &secondary.name) {
+                self.recovery.await_handback(&secondary.name);
+            }
+        }
     }
 
     pub(super) fn admit_datacenter(

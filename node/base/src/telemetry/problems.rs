@@ -300,8 +300,8 @@ problems! {
         "A switchover has frozen the writes to global data, or its new primary has not confirmed that the root signs.",
         "[Repeat or abandon the switchover](../runbooks/switchover.md#if-the-command-is-interrupted).";
     HandbackPending = "handback_pending", Warning, Datacenter, "5m":
-        "A secondary has not connected since this datacenter took over, so its revocations and token deletions are \
-         not in effect here.",
+        "A secondary has not connected since a recovery or a change of primary, so its revocations and token \
+         deletions are not in effect here.",
         "[Reattach the secondary](../runbooks/reattach.md), or remove it if it is lost.";
     PrimaryUnreachable = "primary_unreachable", Warning, Datacenter, "1m":
         "A secondary cannot replicate from the primary, or cannot report to it.",

@@ -47,9 +47,9 @@ pub(super) fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
             )
         };
         let message = format!(
-            "datacenter `{name}` has not connected since this datacenter took over, so revocations and token deletions \
-             that only `{name}` has are not in effect here. {advice}; if `{name}` is lost too, run `carrack federation \
-             remove {name}`"
+            "datacenter `{name}` has not connected since a recovery or a change of primary, so revocations and token \
+             deletions that only `{name}` has are not in effect here. {advice}; if `{name}` is lost, run `carrack \
+             federation remove {name}`"
         );
         Code::HandbackPending.with(message).about([about_datacenter(context, name)])
     });

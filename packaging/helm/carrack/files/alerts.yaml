@@ -416,7 +416,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A secondary has not connected since this datacenter took over, so its revocations and token deletions are not in effect here."
+          summary: "A secondary has not connected since a recovery or a change of primary, so its revocations and token deletions are not in effect here."
           runbook_url: docs/operations/troubleshooting.md#handback_pending
       - alert: CarrackPrimaryUnreachable
         expr: max without (instance, pod) (carrack_problems{code="primary_unreachable"}) > 0
