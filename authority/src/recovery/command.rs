@@ -26,9 +26,7 @@ pub const SPENT_TOKENS_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryCommand {
     /// Records an operator's declaration that a server has returned to an older log, which ended at `last_index`.
-    RecordRollback {
-        last_index: Revision,
-    },
+    RecordRollback { last_index: Revision },
     /// Switches this secondary from the cluster `former` to its successor, without a token.
     Follow {
         former: Uuid,
@@ -38,31 +36,19 @@ pub enum RecoveryCommand {
         is_former_member: bool,
     },
     /// Makes this primary a secondary of the datacenter whose token an operator has supplied.
-    StepDown {
-        primary: Datacenter,
-    },
+    StepDown { primary: Datacenter },
     /// Promotes this secondary, whose primary has reported `history` and that it is this datacenter's secondary.
-    PromoteMutual {
-        root_key: Option<(KeyId, SealedKey)>,
-        history: PrimaryHistory,
-        pauses_before_activation: bool,
-    },
+    PromoteMutual { root_key: Option<(KeyId, SealedKey)>, history: PrimaryHistory, pauses_before_activation: bool },
     /// Stores the certificate of this datacenter's promotion. The proposer has verified its signature.
     Certify(PromotionCertificate),
     /// Precedes a handback to the cluster `primary`. Every table is then replicated again in full.
-    PrepareResync {
-        primary: Uuid,
-        inheritance: Inheritance,
-    },
-    DismissLostChanges,
+    PrepareResync { primary: Uuid, inheritance: Inheritance },
+    /// Deletes the list of lost changes, unless it has more than the `count` changes that the operator is shown.
+    DismissLostChanges { count: u64 },
     /// Records that the federation token with this digest must not be presented again.
     SpendToken(Digest),
     /// Promotes the target of a switchover, and stores the keys of its roots.
-    PromoteTarget {
-        id: SwitchoverId,
-        providers: Vec<ProviderWrite>,
-        keys: Vec<(KeyId, RootKeyLocation)>,
-    },
+    PromoteTarget { id: SwitchoverId, providers: Vec<ProviderWrite>, keys: Vec<(KeyId, RootKeyLocation)> },
     /// Records that the target of a switchover permanently refuses its promotion.
     DeclineSwitchover(SwitchoverId),
     /// Lifts the fencing of a primary whose target has declined.
@@ -77,7 +63,7 @@ impl RecoveryCommand {
             Self::RecordRollback { .. } => "takeover.roll-back",
             Self::Follow { .. } | Self::StepDown { .. } => "primary.reattach",
             Self::PromoteMutual { .. } | Self::Certify(_) => "primary.promote",
-            Self::DismissLostChanges => "lost-changes.dismiss",
+            Self::DismissLostChanges { .. } => "lost-changes.dismiss",
             Self::PromoteTarget { .. } | Self::DeclineSwitchover(_) | Self::CancelSwitchover(_) => "primary.switchover",
             Self::PrepareResync { .. } | Self::SpendToken(_) | Self::EndReplicationHold => return None,
         })

@@ -374,7 +374,7 @@ impl State {
             RecoveryCommand::PrepareResync { primary, inheritance } => {
                 self.prepare_resync(change, primary, inheritance)
             }
-            RecoveryCommand::DismissLostChanges => Ok(self.recovery.dismiss_lost_changes()),
+            RecoveryCommand::DismissLostChanges { count } => self.recovery.dismiss_lost_changes(*count),
             RecoveryCommand::SpendToken(secret) => Ok(self.recovery.spend_token(*secret)),
             RecoveryCommand::PromoteTarget { id, providers, keys } => {
                 self.promote_target_with_keys(change, id, providers, keys)

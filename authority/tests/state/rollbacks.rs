@@ -186,8 +186,11 @@ fn overwritten_changes_are_listed_but_later_writes_of_the_primary_are_not() {
         let expected = expected.map(|(number, change)| format!("the {change} of the policy `{}`", policy(number).name));
         assert_eq!(lost_changes(&secondary), expected);
 
+        // A dismissal must not delete a change that was listed after the operator's read.
+        assert_eq!(outcome_of(&secondary, RecoveryCommand::DismissLostChanges { count: 1 }), "invalid");
+
         // Ordinary replication continues without adding to the list.
-        done(&mut secondary, RecoveryCommand::DismissLostChanges.into());
+        done(&mut secondary, RecoveryCommand::DismissLostChanges { count: 2 }.into());
         done(&mut primary, put_policy(4));
         follow_all(&primary, &mut secondary);
         assert_eq!(secondary.recovery().lost_change_count(), 0);

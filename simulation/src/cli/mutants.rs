@@ -90,8 +90,8 @@ impl MutantsArgs {
         Ok(caught == chosen.len())
     }
 
-    /// Returns the first seed that fails with the mutant. The seed in the mutant's file is tried first, and then
-    /// the saved `scenarios` with that seed, because a rare sequence of faults does not survive changes to the generator.
+    /// Returns the first seed that fails with the mutant. The seed in the mutant's file is tried first, and then the
+    /// saved `scenarios` with that seed, because changes to the generator can lose a rare sequence of faults.
     async fn find_seed(
         &self,
         build: &MutatedBuild,

@@ -7,12 +7,13 @@ use uuid::Uuid;
 use super::RecoveryState;
 use crate::{
     federation::Table,
-    outcome::Outcome,
+    outcome::{Outcome, Rejection},
     recovery::{
         history::LogPosition,
         lost_changes::{LOST_CHANGES_MAX, LossyResync, LostChange},
         takeover::ReplicaPosition,
     },
+    state::check,
 };
 
 impl RecoveryState {
@@ -64,9 +65,15 @@ impl RecoveryState {
         }
     }
 
-    pub(in crate::state) fn dismiss_lost_changes(&mut self) -> Outcome {
+    pub(in crate::state) fn dismiss_lost_changes(&mut self, count: u64) -> Result<Outcome, Rejection> {
+        // Tables resynchronize one at a time, so the list can grow after it was read.
+        if self.lost_change_count() > count {
+            let reason = "more changes were lost while the list was being dismissed; repeat the command";
+            return Err(check::invalid("the dismissal of the lost changes", reason));
+        }
+
         self.lost_changes.clear();
         self.unlisted_lost_changes = 0;
-        Outcome::Done
+        Ok(Outcome::Done)
     }
 }

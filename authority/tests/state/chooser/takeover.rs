@@ -56,7 +56,7 @@ impl Chooser<'_> {
             }
             (3, _) => RecoveryCommand::PrepareResync { primary: former, inheritance: peer.inheritance() },
             (4, _) => self.of(&[
-                RecoveryCommand::DismissLostChanges,
+                RecoveryCommand::DismissLostChanges { count: 1 },
                 RecoveryCommand::SpendToken(digest("spent")),
                 RecoveryCommand::EndReplicationHold,
             ]),

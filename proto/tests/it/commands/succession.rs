@@ -83,7 +83,7 @@ pub(crate) fn commands() -> Vec<Command> {
         },
         RecoveryCommand::Certify(certificate()),
         RecoveryCommand::PrepareResync { primary: cluster, inheritance },
-        RecoveryCommand::DismissLostChanges,
+        RecoveryCommand::DismissLostChanges { count: 3 },
         RecoveryCommand::SpendToken(Digest([18; 32])),
         RecoveryCommand::PromoteTarget { id: switchover_id(), providers: Vec::new(), keys },
         RecoveryCommand::DeclineSwitchover(switchover_id()),

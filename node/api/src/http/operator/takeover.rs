@@ -208,7 +208,7 @@ pub(crate) async fn list_lost_changes(request: RequestContext) -> Reply<LostChan
 pub(crate) async fn dismiss_lost_changes(request: RequestContext) -> Reply<LostChanges> {
     let lost = lost_changes(&request, request.committed_view().await?.state());
     if lost.count > 0 {
-        request.propose(RecoveryCommand::DismissLostChanges.into()).await?;
+        request.propose(RecoveryCommand::DismissLostChanges { count: lost.count }.into()).await?;
     }
     request.json(&lost)
 }

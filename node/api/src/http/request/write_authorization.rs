@@ -155,7 +155,10 @@ pub(crate) fn authorize(
             require(RequiredPermission::OperatorWrite)?
         }
         Command::Recovery(command)
-            if matches!(**command, RecoveryCommand::CancelSwitchover(_) | RecoveryCommand::DismissLostChanges) =>
+            if matches!(
+                **command,
+                RecoveryCommand::CancelSwitchover(_) | RecoveryCommand::DismissLostChanges { .. }
+            ) =>
         {
             require(RequiredPermission::OperatorWrite)?;
         }

@@ -1,6 +1,6 @@
 //! Runs the commands that `carrack status` advises for each problem code.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, iter, time::Duration};
 
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -136,8 +136,13 @@ impl ComposedOperator<'_> {
     async fn dismiss_lost_changes(&mut self, datacenter: usize) {
         let Some(leader) = self.shared.oldest_leader(datacenter) else { return };
 
-        if self.read_lost_changes(&leader).await {
-            self.try_request(datacenter, "DELETE", LOST_CHANGES, None).await;
+        if !self.read_lost_changes(&leader).await {
+            return;
+        }
+
+        // The list may have grown, so the CLI prints it again.
+        if let Some(response) = self.try_request(datacenter, "DELETE", LOST_CHANGES, None).await {
+            self.exempt_lost_changes(&leader, &response);
         }
     }
 
@@ -166,7 +171,13 @@ impl ComposedOperator<'_> {
             return Ok(());
         }
 
-        let chosen = &statuses[self.script.primary];
+        // If two datacenters are each other's secondaries, the runbook promotes one of them.
+        let is_mutual = |status: &&DatacenterStatus| {
+            statuses.iter().any(|other| status.follows(other.datacenter) && other.follows(status.datacenter))
+        };
+        let preferred = &statuses[self.script.primary];
+        let chosen = iter::once(preferred).chain(statuses).find(is_mutual).unwrap_or(preferred);
+
         if !symptoms.take_due(chosen, &["primary_unreachable", "datacenter_removed"], GRACE) {
             return Ok(());
         }

@@ -142,6 +142,12 @@ impl ComposedOperator<'_> {
     /// Exempts the writes that a server lists as lost, and returns whether its list has any entry.
     pub(super) async fn read_lost_changes(&mut self, host: &str) -> bool {
         let Some(response) = self.read(host, LOST_CHANGES).await else { return false };
+
+        self.exempt_lost_changes(host, &response)
+    }
+
+    /// Like [`Self::read_lost_changes`], for the list in a `response` of `host`.
+    pub(super) fn exempt_lost_changes(&mut self, host: &str, response: &ApiResponse) -> bool {
         let listed: LostChanges = serde_json::from_slice(&response.body).expect("failed to parse the lost changes");
         if listed.changes.is_empty() {
             return false;
