@@ -56,6 +56,13 @@ impl ChangeModel {
         self.are_writes_exempt = true;
     }
 
+    /// Exempts the token deletions that an undeclared rollback to `restored` undoes. Below feature level 6, a secondary
+    /// replicates the revived tokens.
+    pub(crate) fn exempt_revived_tokens(&mut self, restored: &Effects) {
+        self.holders
+            .retain(|change, _| !matches!(change, Change::TokenDeletion { .. }) || restored.get(change) == Some(&true));
+    }
+
     pub(crate) const fn resume_writes(&mut self) {
         self.are_writes_exempt = false;
     }

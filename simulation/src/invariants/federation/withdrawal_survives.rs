@@ -1,6 +1,7 @@
 //! Invariant: a datacenter rejects a deleted token or a revoked leaf until its own rollback, and after the handbacks
 //! every datacenter rejects it. A withdrawal is exempt once rollbacks have removed it from every datacenter. Only
-//! after an undeclared rollback, or below feature level 6, may the status ask the operator to repeat it.
+//! after an undeclared rollback, or below feature level 6, may the status ask the operator to repeat it. With both, a
+//! token deletion is exempt.
 //! Source: docs/internals/takeover.md, "Handback".
 
 use super::{

@@ -127,6 +127,9 @@ impl ComposedOperator<'_> {
             self.has_unrecorded_rollback = true;
             self.changes.exempt_writes();
         }
+        if !is_declared && self.composition.older.is_some_and(|older| older != datacenter) {
+            self.changes.exempt_revived_tokens(&point.effects);
+        }
         if point.recoveries < self.restore_points[&datacenter].recoveries {
             self.history.distrust_servers();
         }
