@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::history::LogPosition;
+use super::history::{LogBranch, LogPosition};
 use crate::federation::Table;
 
 /// Maximum number of lost changes that are listed. Further ones are only counted.
@@ -21,9 +21,26 @@ pub struct Inheritance {
     pub positions: Vec<LogPosition>,
     /// The keys of the latest records that it has written or deleted since. Such a write is deliberate, and no loss.
     pub rewritten: BTreeSet<Uuid>,
-    /// The cluster whose log it has taken over, if that takeover has not expired. It can interpret the position of a
-    /// handback only in this log or in its own.
+    /// The cluster whose log it has taken over, if that takeover has not expired.
     pub takeover_log: Option<Uuid>,
+    /// The branch of its own log that it is writing.
+    pub branch: LogBranch,
+}
+
+impl Inheritance {
+    /// Returns whether the primary may compare the position of `copy`, which is in its own log, with the state that it
+    /// has inherited.
+    pub(crate) fn can_rank_own_copy(&self, copy: &LogPosition) -> bool {
+        // This copy was replicated after the takeover or the rollback, so it is never newer than the primary's state.
+        // Without a history, the branches are unknown.
+        if copy.branch == self.branch && self.branch.epoch.is_some() {
+            return false;
+        }
+
+        // A promoted primary would compare a position from its earlier period with one in the lost primary's log.
+        let is_promoted = self.takeover_log.is_some_and(|log| log != copy.cluster);
+        !is_promoted || copy.branch.epoch == self.branch.epoch
+    }
 }
 
 /// A resynchronization that may overwrite changes which only this datacenter has.

@@ -306,6 +306,40 @@ fn a_position_from_before_a_rollback_deletes_no_token_of_a_promoted_primary() {
 }
 
 #[test]
+fn a_position_from_an_earlier_period_as_the_primary_deletes_no_token() {
+    let [mut dc1, dc2, mut dc3] = synchronized();
+    for number in 100..200 {
+        done(&mut dc1, put_token(number));
+    }
+    follow_all(&dc1, &mut dc3);
+
+    // dc3 misses the switchover, so its copy stays in the log of dc1.
+    let [mut dc1, mut dc2, _] = switched_over([dc1, dc2, dc3.clone()]);
+    done(&mut dc2, put_token(2));
+    follow_all(&dc2, &mut dc1);
+
+    let mut dc1 = promoted(&dc1);
+    hand_back(&mut dc3, &mut dc1);
+    assert!(has_token(&dc1, 2));
+}
+
+#[test]
+fn a_second_handback_does_not_restore_an_ended_halt() {
+    let [dc1, dc2, mut dc3] = synchronized();
+    let mut dc1 = recovered(&dc1);
+    hand_back(&mut dc3, &mut dc1);
+
+    done(&mut dc1, Command::SetHalt { halted: true });
+    follow_all(&dc1, &mut dc3);
+    done(&mut dc1, Command::SetHalt { halted: false });
+
+    done(&mut dc1, Command::Supersede { datacenter: name("dc2"), cluster: datacenter_info(&dc2).cluster });
+    done(&mut dc1, Command::RemoveDatacenter { name: name("dc2") });
+    hand_back(&mut dc3, &mut dc1);
+    assert!(!dc1.cluster().is_halted());
+}
+
+#[test]
 fn a_primary_whose_fence_is_lifted_regains_the_withdrawals_of_its_successor() {
     let [mut dc1, dc2, mut dc3] = synchronized();
     let mut dc2 = promoted(&dc2);

@@ -36,7 +36,8 @@ impl State {
             // A secondary is beyond this position only after an undeclared rollback.
             None => LogPosition::new(own, |_| Revision(self.index)),
         };
-        own_position.branch.epoch = self.recovery.branch_of(own).epoch;
+        let epoch = self.recovery.branch_of(own).epoch;
+        own_position.branch.epoch = epoch;
 
         let mut positions = vec![own_position];
         positions.extend(self.recovery.history().inherited_positions().cloned());
@@ -52,7 +53,8 @@ impl State {
         let changes = BTreeSet::from_iter(changes.into_iter().flatten());
         let rewritten = changes.into_iter().rev().take(REWRITTEN_MAX).map(|(_, key)| key).collect();
 
-        Inheritance { positions, rewritten, takeover_log }
+        let branch = LogBranch { epoch, rolled_back_at: self.recovery.rollback().map(|rollback| rollback.at) };
+        Inheritance { positions, rewritten, takeover_log, branch }
     }
 
     /// Returns the position of this datacenter's copies of the global tables, as `successor` must interpret it.
@@ -112,15 +114,14 @@ impl State {
         self.expect_losses_beyond(&copy, inherited, &inheritance.rewritten);
 
         // The primary deletes the tokens and roots that a newer copy lacks. A revision of another log or another branch
-        // could rank an older copy as newer. In its own log, the primary accounts for the branches itself.
+        // could rank an older copy as newer.
         let is_other_branch =
             inherited.is_none() && inheritance.positions.iter().any(|position| position.cluster == copy.cluster);
         let is_inherited_log = inheritance.takeover_log == Some(copy.cluster) && !is_other_branch;
-        let position = if copy.cluster == *primary || is_inherited_log {
-            self.recovery.replica_position(&self.federation)
-        } else {
-            ReplicaPosition::default()
-        };
+        let can_rank = if copy.cluster == *primary { inheritance.can_rank_own_copy(&copy) } else { is_inherited_log };
+
+        let position =
+            if can_rank { self.recovery.replica_position(&self.federation) } else { ReplicaPosition::default() };
 
         self.recovery.keep_positions(position, copy);
         self.recovery.end_replication_hold();

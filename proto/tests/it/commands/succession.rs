@@ -64,6 +64,7 @@ pub(crate) fn commands() -> Vec<Command> {
         positions: vec![position()],
         rewritten: [Uuid::from_u128(14)].into(),
         takeover_log: Some(Uuid::from_u128(28)),
+        branch: position().branch,
     };
     let keys = vec![(KeyId([15; 20]), RootKeyLocation::Provider("vault-1".into()))];
 
