@@ -171,6 +171,7 @@ func catalogWatches() {
 func preparedQueries() {
 	registration := withTTL("search")
 	registration.Check.Status = api.HealthWarning
+	registration.Tags = []string{"v1"}
 	check.NoError(agent.ServiceRegister(registration))
 	waitForInstances("search", "search")
 
@@ -184,8 +185,14 @@ func preparedQueries() {
 	check.Equal(result(queries.List(nil)), []*api.PreparedQueryDefinition{definition})
 	check.Equal(len(result(queries.Execute(id, nil)).Nodes), 0)
 
-	tagged := &api.PreparedQueryDefinition{Service: api.ServiceQuery{Service: "search", Tags: []string{"v1"}}}
-	check.ErrorContains(failure(queries.Create(tagged, nil)), "Service.Tags")
+	for tag, instances := range map[string]int{"v1": 1, "v2": 0} {
+		tagged := &api.PreparedQueryDefinition{Service: api.ServiceQuery{Service: "search", Tags: []string{tag}}}
+		taggedID := result(queries.Create(tagged, nil))
+		check.Equal(len(result(queries.Execute(taggedID, nil)).Nodes), instances)
+	}
+
+	byRack := api.ServiceQuery{Service: "search", NodeMeta: map[string]string{"rack": "a"}}
+	check.ErrorContains(failure(queries.Create(&api.PreparedQueryDefinition{Service: byRack}, nil)), "Service.NodeMeta")
 
 	// Terraform's provider detects a deleted query by this text.
 	check.Must(queries.Delete(id, nil))
