@@ -59,11 +59,30 @@ impl Federation {
         let token = tokens::create(&primary.client(), &json!({}));
         primary.wait_until_caught_up();
         self.repair();
+        self.wait_for_primary_addresses();
 
         let primary = &mut self.datacenters[self.primary];
         let name = primary.followers().remove(0);
         primary.server(&name).stop();
         (name, token)
+    }
+
+    /// The list of datacenters replicates every 2 seconds. Until then, no secondary could find a survivor that has just
+    /// joined.
+    fn wait_for_primary_addresses(&self) {
+        let servers = self.datacenters[self.primary].servers.len();
+        let secondaries = self.datacenters.iter().enumerate().filter(|(number, _)| *number != self.primary);
+
+        for (number, secondary) in secondaries {
+            wait::until(&format!("{} to know every server of the primary", NAMES[number]), || {
+                let federation = secondary.client().read("/v1/carrack/federation")?;
+                let others = federation["Datacenters"].as_array().ok_or("the response has no `Datacenters`")?;
+                let primary = others.iter().find(|other| other["Primary"] == true).ok_or("no primary is listed")?;
+
+                let addresses = primary["WanAddresses"].as_array().ok_or("the primary has no `WanAddresses`")?;
+                wait::holds(addresses.len() == servers, || primary.to_string())
+            });
+        }
     }
 
     fn withdraw(&mut self, token: Value) {
