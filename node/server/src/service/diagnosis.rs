@@ -1,6 +1,6 @@
 //! Explains why a connection between two services fails. It uses only the replicated state and the agents' reports.
 //!
-//! [`side`] collects what is known about the source or the destination, as far as the caller may read it. Each other
+//! `side` collects what is known about the source or the destination, as far as the caller may read it. Each other
 //! module checks one step. If the sides are in different datacenters, each checks its own, and
 //! [`Diagnoser::merge`] combines the results.
 
