@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{
     history::{LogPosition, PrimaryHistory},
-    lost_changes::{Inheritance, LossyResync, LostChange},
+    lost_changes::{Inheritance, LossyResync, LostChange, UnverifiedCopy},
     promotion::PromotionCertificate,
     switchover::SwitchoverId,
     takeover::{Rollback, RootKeyLocation},
@@ -89,4 +89,5 @@ pub enum RecoveryRecord {
     ReplicationHold,
     /// The time of the latest rollback or recovery of this secondary's primary.
     PrimaryRollback(Timestamp),
+    UnverifiedCopy(Arc<UnverifiedCopy>),
 }

@@ -52,6 +52,19 @@ pub struct LossyResync {
     pub rewritten: BTreeSet<Uuid>,
 }
 
+/// A secondary's tables after its own rollback, a change of primary or a handback. Until the list of datacenters
+/// arrives, it does not know whether its primary has continued from them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnverifiedCopy {
+    pub position: LogPosition,
+    /// The tables that replication has not brought up to date yet.
+    pub tables: BTreeSet<Table>,
+    /// What replication has changed so far. These are the primary's own writes, unless it lacks the copy.
+    pub possible_losses: BTreeSet<LostChange>,
+    /// The number of changes that did not fit in `possible_losses`.
+    pub unlisted_losses: u64,
+}
+
 /// A record that a resynchronization has returned to an older version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LostChange {

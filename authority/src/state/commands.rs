@@ -34,6 +34,7 @@ mod rotation;
 mod switchover;
 mod takeover;
 mod tombstones;
+mod unverified_copy;
 
 use std::collections::BTreeSet;
 

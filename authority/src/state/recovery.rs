@@ -30,7 +30,7 @@ use crate::{
     key::Der,
     recovery::{
         history::{LogPosition, PrimaryHistory},
-        lost_changes::{LossyResync, LostChange},
+        lost_changes::{LossyResync, LostChange, UnverifiedCopy},
         promotion::PromotionCertificate,
         restore::StagedChunk,
         switchover::{Switchover, SwitchoverId},
@@ -71,6 +71,7 @@ pub struct RecoveryState {
     /// Whether this datacenter has reattached to another primary with a token, and waits for the handback request.
     has_replication_hold: bool,
     lossy_resync: Option<Arc<LossyResync>>,
+    unverified_copy: Option<Arc<UnverifiedCopy>>,
     lost_changes: OrdSet<LostChange>,
     unlisted_lost_changes: u64,
 }

@@ -11,7 +11,7 @@ use carrack_authority::{
 };
 
 use crate::{
-    federation::{federation_token, follow_all},
+    federation::{federation_token, follow, follow_all},
     rotations::done,
     scenario::{datacenter_info, federation_at},
     switchover::{outcome_of, recovered},
@@ -56,7 +56,7 @@ pub(crate) fn hand_back(secondary: &mut State, primary: &mut State) {
     follow_all(primary, secondary);
 }
 
-fn send_handback(secondary: &mut State, primary: &mut State) {
+pub(crate) fn send_handback(secondary: &mut State, primary: &mut State) {
     let inheritance = primary.inheritance();
     done(secondary, RecoveryCommand::PrepareResync { primary: datacenter_info(primary).cluster, inheritance }.into());
 
@@ -195,6 +195,54 @@ fn overwritten_changes_are_listed_but_later_writes_of_the_primary_are_not() {
         follow_all(&primary, &mut secondary);
         assert_eq!(secondary.recovery().lost_change_count(), 0);
     }
+}
+
+#[test]
+fn a_secondary_that_is_restored_after_its_handback_lists_the_changes_again() {
+    let [mut dc1, mut dc2, _] = synchronized();
+    let primary_backup = dc1.clone();
+    done(&mut dc1, put_policy(2));
+    follow_all(&dc1, &mut dc2);
+    let secondary_backup = dc2.clone();
+
+    let mut dc1 = recovered(&primary_backup);
+    hand_back(&mut dc2, &mut dc1);
+
+    let mut rolled_back = secondary_backup.clone();
+    declare_rollback(&mut rolled_back);
+
+    let expected = [format!("the creation of the policy `{}`", policy(7002).name)];
+    for restored in [rolled_back, recovered(&secondary_backup)] {
+        // The history arrives with the list of datacenters, either before or after the policies.
+        for first_table in [Table::Datacenters, Table::Policies] {
+            let mut secondary = restored.clone();
+            while follow(&dc1, &mut secondary, first_table) {}
+
+            let mut secondary = State::from_records(secondary.to_records()).unwrap();
+            follow_all(&dc1, &mut secondary);
+            assert_eq!(lost_changes(&secondary), expected, "{first_table} first");
+
+            let mut later_primary = dc1.clone();
+            done(&mut later_primary, put_policy(3));
+            follow_all(&later_primary, &mut secondary);
+            assert_eq!(lost_changes(&secondary), expected, "a later write is no loss");
+        }
+    }
+}
+
+#[test]
+fn a_restored_secondary_does_not_list_the_writes_that_it_has_missed() {
+    let [dc1, mut dc2, _] = synchronized();
+    let mut dc1 = recovered(&dc1);
+    hand_back(&mut dc2, &mut dc1);
+
+    let mut restored = recovered(&dc2);
+    done(&mut dc1, put_policy(2));
+    done(&mut dc1, Command::LimitPromotion(PromotionLimit::Forbid(name("dc3"))));
+
+    while follow(&dc1, &mut restored, Table::Policies) {}
+    follow_all(&dc1, &mut restored);
+    assert_eq!(restored.recovery().lost_change_count(), 0);
 }
 
 #[test]

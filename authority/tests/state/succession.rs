@@ -20,7 +20,8 @@ use carrack_authority::{
 use crate::{
     federation::{federation_token, follow_all},
     rollbacks::{
-        declare_rollback, delete_token, hand_back, has_token, lost_changes, put_policy, put_token, synchronized,
+        declare_rollback, delete_token, hand_back, has_token, lost_changes, put_policy, put_token, send_handback,
+        synchronized,
     },
     rotations::done,
     scenario::{datacenter_info, federation_at},
@@ -264,6 +265,34 @@ fn a_handback_does_not_hide_an_undeclared_rollback() {
 
     hand_back(&mut dc3, &mut reverted);
     assert_eq!(lost_changes(&dc3), lost_policy(2));
+}
+
+#[test]
+fn a_former_primary_notices_an_undeclared_rollback_before_it_has_replicated() {
+    let federation = synchronized();
+    let reverted = federation[0].clone();
+    let [mut dc1, mut dc2, _] = switched_over(federation);
+    done(&mut dc2, put_policy(2));
+
+    let id = fence_for(&mut dc2, &mut dc1);
+    let promotion = promotion_with_key(&id, &dc1);
+    done(&mut dc1, promotion.into());
+    done(&mut dc1, SwitchoverCommand::Confirm(id.clone()).into());
+    done(&mut dc2, SwitchoverCommand::Reattach { id, primary: dc1.own_datacenter().unwrap() }.into());
+
+    let mut handed_back = dc2.clone();
+    send_handback(&mut handed_back, &mut dc1);
+    done(&mut dc1, put_policy(3));
+
+    for former_primary in [dc2, handed_back] {
+        let mut secondary = former_primary.clone();
+        follow_all(&reverted, &mut secondary);
+        assert_eq!(lost_changes(&secondary), lost_policy(2));
+
+        let mut secondary = former_primary;
+        follow_all(&dc1, &mut secondary);
+        assert_eq!(secondary.recovery().lost_change_count(), 0, "the successor's own write is no loss");
+    }
 }
 
 #[test]

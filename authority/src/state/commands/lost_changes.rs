@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The tables that a resynchronization overwrites. Revocations are merged instead.
-const OVERWRITTEN_TABLES: [Table; 5] =
+pub(super) const OVERWRITTEN_TABLES: [Table; 5] =
     [Table::Ca, Table::Datacenters, Table::Policies, Table::Tokens, Table::Intentions];
 /// The position of a table with changes that no other datacenter can have.
 const UNREPLICATED: Revision = Revision(u64::MAX);
@@ -112,6 +112,7 @@ impl State {
 
         let inherited = self.find_comparable(&copy, &inheritance.positions);
         self.expect_losses_beyond(&copy, inherited, &inheritance.rewritten);
+        self.mark_compared_copy_unverified(*primary, inheritance.branch);
 
         // The primary deletes the tokens and roots that a newer copy lacks. A revision of another log or another branch
         // could rank an older copy as newer.
@@ -145,7 +146,11 @@ impl State {
     }
 
     /// Returns the first of the primary's `positions` whose revisions are comparable with those of `copy`.
-    fn find_comparable<'a>(&self, copy: &LogPosition, positions: &'a [LogPosition]) -> Option<&'a LogPosition> {
+    pub(super) fn find_comparable<'a>(
+        &self,
+        copy: &LogPosition,
+        positions: &'a [LogPosition],
+    ) -> Option<&'a LogPosition> {
         let mut in_same_log = positions.iter().filter(|position| position.cluster == copy.cluster);
 
         // A copy from before the history has no known branch.
@@ -169,8 +174,7 @@ impl State {
         rewritten: &BTreeSet<Uuid>,
     ) {
         for table in OVERWRITTEN_TABLES {
-            let revision = copy.revision(table);
-            if revision == UNREPLICATED || inherited.is_none_or(|position| revision > position.revision(table)) {
+            if is_beyond(copy, inherited, table) {
                 self.recovery.expect_losses(table, rewritten);
             }
         }
@@ -184,16 +188,20 @@ impl State {
         if !is_expected && self.cluster.supports(PRIMARY_HISTORY) && reveals_rollback(update) {
             self.recovery.expect_losses(table, &BTreeSet::new());
         }
-        self.recovery.lossy_resync_of(table).map(|_| self.clone())
+
+        let may_lose_changes = self.recovery.lossy_resync_of(table).is_some() || self.recovery.is_unverified(table);
+        may_lose_changes.then(|| self.clone())
     }
 
     pub(super) fn record_losses(&mut self, before: &Self, update: &ReplicationUpdate) {
-        let Some(resync) = before.recovery.lossy_resync_of(update.table) else { return };
-
         for difference in before.differences(self) {
-            if let Some((lost, key)) = before.describe_loss(&difference)
-                && key.is_none_or(|key| !resync.rewritten.contains(&key))
-            {
+            let Some((lost, key)) = before.describe_loss(&difference) else { continue };
+
+            let Some(resync) = before.recovery.lossy_resync_of(update.table) else {
+                self.recovery.add_possible_loss(lost);
+                continue;
+            };
+            if key.is_none_or(|key| !resync.rewritten.contains(&key)) {
                 self.recovery.add_lost_change(lost);
             }
         }
@@ -254,6 +262,12 @@ impl State {
     fn was_removed(&self, cluster: Uuid) -> bool {
         self.revocation.shared_removals().iter().any(|removed| removed.cluster == Some(cluster))
     }
+}
+
+/// Returns whether a table of `copy` may have changes after the position that the primary has `inherited`.
+pub(super) fn is_beyond(copy: &LogPosition, inherited: Option<&LogPosition>, table: Table) -> bool {
+    let revision = copy.revision(table);
+    revision == UNREPLICATED || inherited.is_none_or(|position| revision > position.revision(table))
 }
 
 /// Returns whether an update shows that the primary has returned to an older state without declaring it.

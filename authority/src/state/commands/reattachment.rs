@@ -86,6 +86,7 @@ impl State {
 
         self.recovery.set_history(change, history);
         self.expect_losses_after_following(primary.cluster);
+        self.mark_former_copy_unverified(primary.cluster);
         Ok(Outcome::Done)
     }
 

@@ -46,6 +46,7 @@ impl State {
         if self.cluster.supports(PRIMARY_HISTORY) {
             // The indexes of a recovered datacenter grow, so its secondaries make complete handbacks.
             self.recovery.put_rollback(change, log_position, []);
+            self.mark_restored_copy_unverified();
         }
         self.recover_parts(change, member, server_root);
         self.cluster.require(TAKEOVER)?;

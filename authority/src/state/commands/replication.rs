@@ -40,6 +40,7 @@ impl State {
         self.recovery.check_no_replication_hold()?;
         self.check_replicated_change(*table, received)?;
 
+        self.verify_copy(update);
         let before = self.state_before_losses(update);
         match received {
             federation::Change::Nothing => {}

@@ -34,6 +34,7 @@ impl State {
         self.recovery.drop_unfenced_switchover();
         self.federation.delete_unused_federation_tokens(change);
 
+        self.mark_restored_copy_unverified();
         if self.cluster.primary().is_none() {
             self.reset_change_histories(change);
         }

@@ -241,6 +241,7 @@ impl State {
             .map(|current| current.since);
 
         self.attach_keeping_members(change, primary, true)?;
+        self.mark_former_copy_unverified(primary.cluster);
         if let Some(fenced_at) = fenced_at {
             self.federation.start_staleness_limits(fenced_at);
         }

@@ -30,6 +30,7 @@ impl RecoveryState {
             former_copy: _,
             has_replication_hold: _,
             lossy_resync: _,
+            unverified_copy: _,
             // A stale primary must not outrank its successor, so a recovery appends no epoch.
             history: _,
             primary_succession_key: _,
@@ -68,6 +69,7 @@ impl RecoveryState {
             former_copy,
             has_replication_hold,
             lossy_resync,
+            unverified_copy,
             promotion_certificate,
             primary_rollback,
             // The caller appends an epoch.
@@ -94,6 +96,7 @@ impl RecoveryState {
         *former_copy = None;
         *has_replication_hold = false;
         *lossy_resync = None;
+        *unverified_copy = None;
         *promotion_certificate = None;
         *primary_rollback = None;
         *awaited_handbacks = federation.datacenter_names().cloned().collect();
@@ -127,6 +130,7 @@ impl RecoveryState {
             history: _,
             // The tables are resynchronized from the new primary instead.
             lossy_resync: _,
+            unverified_copy: _,
             // These facts still hold.
             has_replication_hold: _,
             declined_switchover: _,
@@ -197,6 +201,7 @@ impl RecoveryState {
             former_copy: _,
             has_replication_hold: _,
             lossy_resync: _,
+            unverified_copy: _,
             lost_changes: _,
             unlisted_lost_changes: _,
             primary_succession_key: _,
@@ -233,6 +238,7 @@ impl RecoveryState {
             former_copy: _,
             has_replication_hold: _,
             lossy_resync: _,
+            unverified_copy: _,
             lost_changes: _,
             unlisted_lost_changes: _,
         } = self;

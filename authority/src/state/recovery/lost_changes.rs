@@ -10,7 +10,7 @@ use crate::{
     outcome::{Outcome, Rejection},
     recovery::{
         history::LogPosition,
-        lost_changes::{LOST_CHANGES_MAX, LossyResync, LostChange},
+        lost_changes::{LOST_CHANGES_MAX, LossyResync, LostChange, UnverifiedCopy},
         takeover::ReplicaPosition,
     },
     state::check,
@@ -53,6 +53,46 @@ impl RecoveryState {
             Arc::make_mut(resync).tables.remove(&table);
         }
         self.lossy_resync.take_if(|resync| resync.tables.is_empty());
+
+        if let Some(copy) = &mut self.unverified_copy {
+            Arc::make_mut(copy).tables.remove(&table);
+        }
+    }
+
+    /// Starts to keep the changes to `tables`. An earlier unverified copy stays, because its changes may be losses too.
+    pub(in crate::state) fn keep_unverified_copy(&mut self, position: LogPosition, tables: BTreeSet<Table>) {
+        self.unverified_copy
+            .get_or_insert_with(|| Arc::new(UnverifiedCopy { position, tables, ..UnverifiedCopy::default() }));
+    }
+
+    pub(in crate::state) fn take_unverified_copy(&mut self) -> Option<Arc<UnverifiedCopy>> {
+        self.unverified_copy.take()
+    }
+
+    pub(in crate::state) fn is_unverified(&self, table: Table) -> bool {
+        self.unverified_copy.as_ref().is_some_and(|copy| copy.tables.contains(&table))
+    }
+
+    pub(in crate::state) fn add_possible_loss(&mut self, lost: LostChange) {
+        let Some(copy) = self.unverified_copy.as_mut().map(Arc::make_mut) else { return };
+        copy.possible_losses.insert(lost);
+
+        if copy.possible_losses.len() > LOST_CHANGES_MAX {
+            copy.possible_losses.pop_last();
+            copy.unlisted_losses += 1;
+        }
+    }
+
+    /// Lists what replication has changed in a copy that the primary lacks, and expects losses in the remaining tables.
+    pub(in crate::state) fn confirm_losses(&mut self, copy: &UnverifiedCopy) {
+        for lost in &copy.possible_losses {
+            self.add_lost_change(lost.clone());
+        }
+        self.unlisted_lost_changes += copy.unlisted_losses;
+
+        for table in &copy.tables {
+            self.expect_losses(*table, &BTreeSet::new());
+        }
     }
 
     pub(in crate::state) fn add_lost_change(&mut self, lost: LostChange) {

@@ -35,6 +35,7 @@ impl RecoveryState {
             former_copy,
             has_replication_hold,
             lossy_resync,
+            unverified_copy,
             lost_changes,
             unlisted_lost_changes,
         } = self;
@@ -58,6 +59,7 @@ impl RecoveryState {
             declined_switchover.clone().map(RecoveryRecord::DeclinedSwitchover),
             has_replication_hold.then_some(RecoveryRecord::ReplicationHold),
             primary_rollback.map(RecoveryRecord::PrimaryRollback),
+            unverified_copy.clone().map(RecoveryRecord::UnverifiedCopy),
         ];
         let lost = lost_changes.iter().cloned().map(RecoveryRecord::LostChange);
         let spent = spent_tokens.iter().copied().map(RecoveryRecord::SpentToken);
@@ -119,6 +121,9 @@ impl RecoveryState {
             }
             RecoveryRecord::PrimaryRollback(time) => {
                 ensure_unique("the primary's rollback", self.primary_rollback.replace(time))
+            }
+            RecoveryRecord::UnverifiedCopy(copy) => {
+                ensure_unique("the unverified copy", self.unverified_copy.replace(copy))
             }
         }
     }

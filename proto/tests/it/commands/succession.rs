@@ -10,7 +10,7 @@ use carrack_authority::{
     recovery::{
         command::{RecoveryCommand, RecoveryRecord},
         history::{Epoch, EpochCause, LogBranch, LogPosition, PrimaryHistory, Succession},
-        lost_changes::{Inheritance, LossyResync, LostChange, LostEffect, LostKind},
+        lost_changes::{Inheritance, LossyResync, LostChange, LostEffect, LostKind, UnverifiedCopy},
         promotion::PromotionCertificate,
         switchover::SwitchoverId,
         takeover::{HandbackPart, Rollback, RootKeyLocation},
@@ -110,6 +110,12 @@ pub(crate) fn records() -> Vec<StateRecord> {
     let secondaries = [name("dc2")].into();
     let rollback = Rollback { at: Timestamp(19), revision: Revision(20), position: Some(position()), secondaries };
     let resync = LossyResync { tables: [Table::Tokens].into(), rewritten: [Uuid::from_u128(21)].into() };
+    let unverified = UnverifiedCopy {
+        position: position(),
+        tables: [Table::Policies].into(),
+        possible_losses: [LostChange { kind: LostKind::Role, name: "web".into(), effect: LostEffect::Deleted }].into(),
+        unlisted_losses: 30,
+    };
 
     let mut records = vec![
         RecoveryRecord::History(Arc::new(succession().history)),
@@ -123,6 +129,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         RecoveryRecord::SpentToken(Digest([24; 32])),
         RecoveryRecord::ReplicationHold,
         RecoveryRecord::PrimaryRollback(Timestamp(29)),
+        RecoveryRecord::UnverifiedCopy(Arc::new(unverified)),
     ];
 
     let kinds = [
