@@ -171,6 +171,8 @@ pub struct Succession {
     pub key: Option<Der>,
     /// See [`LogBranch::rolled_back_at`].
     pub rolled_back_at: Option<Timestamp>,
+    /// How much of the primary's own log has survived that rollback or recovery.
+    pub restored: Option<LogPosition>,
 }
 
 #[cfg(test)]

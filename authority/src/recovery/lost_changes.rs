@@ -1,7 +1,10 @@
 //! The changes that a datacenter loses when it adopts the tables of a primary that lacks them. They cannot be merged,
 //! because even the deletion of a policy or an intention can grant access.
 
-use std::{collections::BTreeSet, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -60,9 +63,9 @@ pub struct UnverifiedCopy {
     /// The tables that replication has not brought up to date yet.
     pub tables: BTreeSet<Table>,
     /// What replication has changed so far. These are the primary's own writes, unless it lacks the copy.
-    pub possible_losses: BTreeSet<LostChange>,
-    /// The number of changes that did not fit in `possible_losses`.
-    pub unlisted_losses: u64,
+    pub possible_losses: BTreeMap<LostChange, Table>,
+    /// For each table, the number of changes that did not fit in `possible_losses`.
+    pub unlisted_losses: BTreeMap<Table, u64>,
 }
 
 /// A record that a resynchronization has returned to an older version.

@@ -232,17 +232,27 @@ fn a_secondary_that_is_restored_after_its_handback_lists_the_changes_again() {
 
 #[test]
 fn a_restored_secondary_does_not_list_the_writes_that_it_has_missed() {
-    let [dc1, mut dc2, _] = synchronized();
-    let mut dc1 = recovered(&dc1);
+    let [mut dc1, mut dc2, _] = synchronized();
+    let primary_backup = dc1.clone();
+
+    // Only the tokens of the first backup are ahead of the recovered primary.
+    done(&mut dc1, put_token(2));
+    follow_all(&dc1, &mut dc2);
+    let before_recovery = dc2.clone();
+
+    let mut dc1 = recovered(&primary_backup);
     hand_back(&mut dc2, &mut dc1);
-
-    let mut restored = recovered(&dc2);
+    done(&mut dc2, RecoveryCommand::DismissLostChanges { count: 1 }.into());
     done(&mut dc1, put_policy(2));
-    done(&mut dc1, Command::LimitPromotion(PromotionLimit::Forbid(name("dc3"))));
 
-    while follow(&dc1, &mut restored, Table::Policies) {}
-    follow_all(&dc1, &mut restored);
-    assert_eq!(restored.recovery().lost_change_count(), 0);
+    let lost_token = format!("the creation of the token {}", accessor(7002));
+    for (backup, expected) in [(before_recovery, vec![lost_token]), (dc2, Vec::new())] {
+        let mut restored = recovered(&backup);
+        while follow(&dc1, &mut restored, Table::Policies) {}
+
+        follow_all(&dc1, &mut restored);
+        assert_eq!(lost_changes(&restored), expected);
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-use self::history::{history_from_wire, history_to_wire};
+use self::history::{history_from_wire, history_to_wire, position_from_wire, position_to_wire};
 use carrack_authority::{
     access::{
         acl::{AccessorId, PolicyId},
@@ -220,7 +220,9 @@ pub fn follow_response_from_wire(
                 Some(history) => {
                     let key = table.succession_key.map(|key| der_from_wire(&key));
                     let rolled_back_at = table.rolled_back_at_ms.map(Timestamp);
-                    let succession = Succession { history: history_from_wire(history)?, key, rolled_back_at };
+                    let restored = table.restored.map(position_from_wire).transpose()?;
+
+                    let succession = Succession { history: history_from_wire(history)?, key, rolled_back_at, restored };
                     Change::DatacentersAndSuccession(known, forbidden, Box::new(succession))
                 }
                 None => Change::datacenters(known, forbidden),
@@ -367,6 +369,7 @@ fn datacenters_to_wire(
         history: succession.map(|succession| history_to_wire(&succession.history)),
         succession_key: succession.and_then(|succession| succession.key.as_ref()).map(der_to_wire),
         rolled_back_at_ms: succession.and_then(|succession| succession.rolled_back_at).map(|time| time.0),
+        restored: succession.and_then(|succession| succession.restored.as_ref()).map(position_to_wire),
     })
 }
 

@@ -30,12 +30,9 @@ impl State {
     pub fn inheritance(&self) -> Inheritance {
         let Some(own) = self.cluster.identity().map(|own| own.id) else { return Inheritance::default() };
 
-        // A datacenter that was rolled back to a secondary may have lost all that it wrote as a primary.
-        let mut own_position = match self.recovery.rollback() {
-            Some(rollback) => rollback.position.clone().unwrap_or_else(|| LogPosition::new(own, |_| Revision(0))),
-            // A secondary is beyond this position only after an undeclared rollback.
-            None => LogPosition::new(own, |_| Revision(self.index)),
-        };
+        // Without a declared rollback, a secondary is beyond this position only after an undeclared one.
+        let mut own_position =
+            self.restored_position().unwrap_or_else(|| LogPosition::new(own, |_| Revision(self.index)));
         let epoch = self.recovery.branch_of(own).epoch;
         own_position.branch.epoch = epoch;
 
@@ -55,6 +52,17 @@ impl State {
 
         let branch = LogBranch { epoch, rolled_back_at: self.recovery.rollback().map(|rollback| rollback.at) };
         Inheritance { positions, rewritten, takeover_log, branch }
+    }
+
+    /// Returns how much of this primary's own log has survived its latest rollback or recovery.
+    pub(in crate::state) fn restored_position(&self) -> Option<LogPosition> {
+        let own = self.cluster.identity()?.id;
+        let rollback = self.recovery.rollback()?;
+
+        // A datacenter that was rolled back to a secondary may have lost all that it wrote as a primary.
+        let mut position = rollback.position.clone().unwrap_or_else(|| LogPosition::new(own, |_| Revision(0)));
+        position.branch.epoch = self.recovery.branch_of(own).epoch;
+        Some(position)
     }
 
     /// Returns the position of this datacenter's copies of the global tables, as `successor` must interpret it.
@@ -198,7 +206,7 @@ impl State {
             let Some((lost, key)) = before.describe_loss(&difference) else { continue };
 
             let Some(resync) = before.recovery.lossy_resync_of(update.table) else {
-                self.recovery.add_possible_loss(lost);
+                self.recovery.add_possible_loss(update.table, lost);
                 continue;
             };
             if key.is_none_or(|key| !resync.rewritten.contains(&key)) {

@@ -60,30 +60,31 @@ impl State {
         }
         let Some(copy) = self.recovery.take_unverified_copy() else { return };
 
-        let is_inherited = match &update.change {
+        let lossy_tables = match &update.change {
             Change::DatacentersAndSuccession(_, _, succession) => {
-                self.primary_has_copy(&copy.position, update.primary, succession)
+                self.tables_ahead_of_primary(&copy.position, update.primary, succession)
             }
             // A heartbeat confirms the history that this secondary already has.
-            Change::Nothing => true,
+            Change::Nothing => Vec::new(),
             // The primary has returned to a state from before the history.
-            _ => false,
+            _ => OVERWRITTEN_TABLES.into(),
         };
-        if !is_inherited {
-            self.recovery.confirm_losses(&copy);
+        for table in lossy_tables {
+            self.recovery.confirm_losses(&copy, table);
         }
     }
 
-    /// Returns whether the cluster `primary` still writes the branch of `copy`, or has taken over all that it has.
-    fn primary_has_copy(&self, copy: &LogPosition, primary: Uuid, succession: &Succession) -> bool {
+    /// Returns the tables in which `copy` may have changes that the cluster `primary` lacks.
+    fn tables_ahead_of_primary(&self, copy: &LogPosition, primary: Uuid, succession: &Succession) -> Vec<Table> {
         let epoch = succession.history.accession_of(primary).map(|epoch| epoch.id);
         let current_branch = LogBranch { epoch, rolled_back_at: succession.rolled_back_at };
         if copy.cluster == primary && copy.branch == current_branch {
-            return true;
+            return Vec::new();
         }
 
-        let positions = Vec::from_iter(succession.history.inherited_positions().cloned());
+        let positions =
+            Vec::from_iter(succession.restored.iter().chain(succession.history.inherited_positions()).cloned());
         let inherited = self.find_comparable(copy, &positions);
-        !OVERWRITTEN_TABLES.into_iter().any(|table| is_beyond(copy, inherited, table))
+        OVERWRITTEN_TABLES.into_iter().filter(|table| is_beyond(copy, inherited, *table)).collect()
     }
 }

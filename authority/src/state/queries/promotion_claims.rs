@@ -38,8 +38,9 @@ impl State {
         let history = self.recovery.history();
         let key = self.roots.succession_key().map(|key| key.certificate.clone());
         let rolled_back_at = self.recovery.rollback().map(|rollback| rollback.at);
+        let restored = self.restored_position();
 
-        (!history.is_empty()).then(|| Succession { history: history.clone(), key, rolled_back_at })
+        (!history.is_empty()).then(|| Succession { history: history.clone(), key, rolled_back_at, restored })
     }
 
     /// Decides how this primary responds to the claim of `claimant`. `is_promotion` is true if the claimant states that

@@ -73,25 +73,26 @@ impl RecoveryState {
         self.unverified_copy.as_ref().is_some_and(|copy| copy.tables.contains(&table))
     }
 
-    pub(in crate::state) fn add_possible_loss(&mut self, lost: LostChange) {
+    pub(in crate::state) fn add_possible_loss(&mut self, table: Table, lost: LostChange) {
         let Some(copy) = self.unverified_copy.as_mut().map(Arc::make_mut) else { return };
-        copy.possible_losses.insert(lost);
+        copy.possible_losses.insert(lost, table);
 
-        if copy.possible_losses.len() > LOST_CHANGES_MAX {
-            copy.possible_losses.pop_last();
-            copy.unlisted_losses += 1;
+        if copy.possible_losses.len() > LOST_CHANGES_MAX
+            && let Some((_, unlisted_table)) = copy.possible_losses.pop_last()
+        {
+            *copy.unlisted_losses.entry(unlisted_table).or_default() += 1;
         }
     }
 
-    /// Lists what replication has changed in a copy that the primary lacks, and expects losses in the remaining tables.
-    pub(in crate::state) fn confirm_losses(&mut self, copy: &UnverifiedCopy) {
-        for lost in &copy.possible_losses {
+    /// Lists what replication has changed in a `table` that was ahead of the primary, and what it has yet to change.
+    pub(in crate::state) fn confirm_losses(&mut self, copy: &UnverifiedCopy, table: Table) {
+        for (lost, _) in copy.possible_losses.iter().filter(|(_, changed_table)| **changed_table == table) {
             self.add_lost_change(lost.clone());
         }
-        self.unlisted_lost_changes += copy.unlisted_losses;
+        self.unlisted_lost_changes += copy.unlisted_losses.get(&table).copied().unwrap_or_default();
 
-        for table in &copy.tables {
-            self.expect_losses(*table, &BTreeSet::new());
+        if copy.tables.contains(&table) {
+            self.expect_losses(table, &BTreeSet::new());
         }
     }
 

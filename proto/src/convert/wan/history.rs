@@ -61,7 +61,7 @@ fn epoch_from_wire(epoch: wan::Epoch) -> Result<Epoch, MalformedMessage> {
     })
 }
 
-fn position_to_wire(position: &LogPosition) -> wan::LogPosition {
+pub(super) fn position_to_wire(position: &LogPosition) -> wan::LogPosition {
     let revisions = position.revisions.iter().map(|(table, revision)| (table_to_wire(*table).into(), revision.0));
 
     wan::LogPosition {
@@ -72,7 +72,7 @@ fn position_to_wire(position: &LogPosition) -> wan::LogPosition {
     }
 }
 
-fn position_from_wire(position: wan::LogPosition) -> Result<LogPosition, MalformedMessage> {
+pub(super) fn position_from_wire(position: wan::LogPosition) -> Result<LogPosition, MalformedMessage> {
     let mut revisions = BTreeMap::new();
     for (table, revision) in position.revisions {
         revisions.insert(table_from_wire(table)?, Revision(revision));

@@ -45,7 +45,12 @@ pub(crate) fn succession() -> Succession {
     });
 
     let history = PrimaryHistory { epochs: epochs.into() };
-    Succession { history, key: Some(Der::from(&[6][..])), rolled_back_at: Some(Timestamp(27)) }
+    Succession {
+        history,
+        key: Some(Der::from(&[6][..])),
+        rolled_back_at: Some(Timestamp(27)),
+        restored: Some(position()),
+    }
 }
 
 fn certificate() -> PromotionCertificate {
@@ -110,11 +115,13 @@ pub(crate) fn records() -> Vec<StateRecord> {
     let secondaries = [name("dc2")].into();
     let rollback = Rollback { at: Timestamp(19), revision: Revision(20), position: Some(position()), secondaries };
     let resync = LossyResync { tables: [Table::Tokens].into(), rewritten: [Uuid::from_u128(21)].into() };
+
+    let possible_loss = LostChange { kind: LostKind::Role, name: "web".into(), effect: LostEffect::Deleted };
     let unverified = UnverifiedCopy {
         position: position(),
         tables: [Table::Policies].into(),
-        possible_losses: [LostChange { kind: LostKind::Role, name: "web".into(), effect: LostEffect::Deleted }].into(),
-        unlisted_losses: 30,
+        possible_losses: [(possible_loss, Table::Policies)].into(),
+        unlisted_losses: [(Table::Tokens, 30)].into(),
     };
 
     let mut records = vec![
