@@ -84,7 +84,7 @@ impl RecoveryState {
         }
     }
 
-    /// Lists what replication has changed in a `table` that was ahead of the primary, and what it has yet to change.
+    /// Lists the possible losses of a `table` that was ahead of the primary, and expects more until it is up to date.
     pub(in crate::state) fn confirm_losses(&mut self, copy: &UnverifiedCopy, table: Table) {
         for (lost, _) in copy.possible_losses.iter().filter(|(_, changed_table)| **changed_table == table) {
             self.add_lost_change(lost.clone());
