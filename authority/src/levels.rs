@@ -5,7 +5,7 @@
 // Everything new that is stored or sent needs a level here:
 // - Released types never change. Add a new command, record or nested variant at the END of its enum, because bincode
 //   encodes variants by index. A new field needs a new type.
-// - Levels 1 to 5 are released and frozen. Give each new feature a constant that equals `SIXTH`.
+// - Levels 1 to 6 are released and frozen. Give each new feature a constant that equals `SEVENTH`.
 // - The behavior of `State::apply` is part of a level too, because every server, including older releases, must reach
 //   the same result. Gate any new behavior of an existing command, and any new record written next to an existing one,
 //   on `cluster.supports(LEVEL)` permanently.
@@ -217,7 +217,7 @@ pub const OIDC_SIGN_IN: FeatureLevel = FIFTH;
 /// Agents can receive only the changes to the CRLs and to the revoked leaves.
 pub const LIST_DELTAS: FeatureLevel = FIFTH;
 
-/// Feature level 6: the changes to data formats and state machine behavior after commit 7436bc23.
+/// Feature level 6: the data formats and state machine behavior as of commit 68f42e40.
 const SIXTH: FeatureLevel = FeatureLevel(6);
 /// The state records which provider credentials come from a former primary, and which servers were lost with a quorum.
 pub const CREDENTIAL_HOLDERS: FeatureLevel = SIXTH;
@@ -256,9 +256,14 @@ pub const AGENT_SETTINGS: FeatureLevel = SIXTH;
 /// An agent stores the files that define a registration, more options of checks, and the maintenance of its node.
 pub const SERVICE_DEFINITIONS: FeatureLevel = SIXTH;
 
+/// Feature level 7: the changes to data formats and state machine behavior after commit 68f42e40.
+const SEVENTH: FeatureLevel = FeatureLevel(7);
+
 impl FeatureLevel {
+    /// The level of the previous release. This build serves no datacenter and no peer below it.
+    pub const OLDEST: Self = SIXTH;
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = SIXTH;
+    pub const SUPPORTED: Self = SEVENTH;
 }
 
 /// The variants that were added after [`FIRST`] to enums nested in commands and records, and to `Outcome`. The levels
