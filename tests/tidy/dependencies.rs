@@ -47,13 +47,14 @@ const TIDY: &str = "carrack-tidy";
 /// The only parser is the one for regular expressions in intentions, which the state machine's `apply` never runs. The
 /// crate's tests also parse the certificates that it builds. `aws-lc-rs` is an exception, because it has a random
 /// number generator. A rule in `layers.rs` therefore limits production code to its digests.
-const PURE: [&str; 22] = [
+const PURE: [&str; 23] = [
     "aws-lc-rs",
     "base64",
     "bincode (dev)",
     "carrack-workspace-hack (dev)",
     "expect-test (dev)",
     "hcl-rs (dev)",
+    "hex",
     "imbl",
     "ipnet",
     "proptest (dev)",
