@@ -333,8 +333,8 @@ coverage_points! {
     HttpStreamReset = "a changed rule ended an open HTTP request",
     /// A proxy finished its drain while keep-alive clients kept sending requests.
     HttpClientsMoved = "a draining proxy moved its keep-alive clients",
-    /// The primary refused an intention for a port, because a secondary runs an older release.
-    PortRefusedForOlderDatacenter = "an older datacenter kept a port's intention from being written",
+    /// The servers refused an agent and a secondary that are older than the previous release.
+    OutdatedPeersRefused = "an outdated agent and an outdated datacenter were refused",
     /// A transparent pod's client kept using mTLS after its agent had moved to a server that lacked the address.
     TransparentAddressKept = "a transparent proxy kept an address that its server did not know",
 }

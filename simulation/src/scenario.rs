@@ -113,7 +113,7 @@ pub struct Scenario {
     /// Whether proxies enforce changing HTTP rules, instead of running the usual workloads.
     #[serde(default)]
     pub has_http: bool,
-    /// Whether agents of two releases enforce intentions for ports, instead of running the usual workloads.
+    /// Whether agents of different releases enforce intentions for ports, instead of running the usual workloads.
     #[serde(default)]
     pub has_ports: bool,
     /// Whether the operator changes agent settings and WAN latencies, instead of running the usual workloads.
@@ -283,7 +283,7 @@ impl Scenario {
         // Each datacenter has at least one client.
         scenario.clients = scenario.clients.max(scenario.datacenters());
         scenario.mesh = mesh(&mut Seed(seed).stream("mesh"), scenario.datacenters());
-        scenario.has_crl_subscribers &= !scenario.mesh.agents.is_empty() && !scenario.is_upgraded();
+        scenario.has_crl_subscribers &= !scenario.mesh.agents.is_empty();
 
         // Selecting slow links by seed number draws no random number, so the scenarios of other seeds stay the same.
         if seed.is_multiple_of(SLOW_LINKS_EVERY) {
@@ -339,6 +339,12 @@ impl Scenario {
     /// those of the seeds that are known to catch bugs.
     pub const fn is_upgraded(&self) -> bool {
         self.seed % 16 == 4 && !self.is_scripted()
+    }
+
+    /// Returns whether the servers of a datacenter start with the previous release.
+    pub fn starts_with_previous_release(&self, datacenter: usize) -> bool {
+        let is_composed_older = self.composition.is_some_and(|composition| composition.older == Some(datacenter));
+        self.is_upgraded() || is_composed_older || (self.has_older_secondary() && datacenter == ports::SECONDARY)
     }
 
     /// Returns whether workloads log in with tokens that their platform signs.

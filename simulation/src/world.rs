@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{levels, parameters::Parameters};
+use carrack_authority::{id::FeatureLevel, parameters::Parameters};
 use carrack_base::config::{self, Config, HostPort, Layers, Purpose};
 use rand::RngExt;
 use tokio::time::Instant;
@@ -47,7 +47,7 @@ use crate::{
         takeover::TakeoverInvariants,
     },
     random::{Seed, Stream},
-    scenario::{Scenario, composed},
+    scenario::Scenario,
     trace::{EventDetail, Kind, ProcessLifecycle, TraceRetention},
     workloads,
 };
@@ -470,12 +470,8 @@ fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc
         let disk = Disk::new(&host, Seed(scenario.seed));
         let config = config(scenario, datacenter, name, &host);
         let server = Server::new(datacenter, name, &host, disk, HostClock::new(clock.clone()), config);
-        if scenario.is_upgraded() {
-            server.install(levels::FIRST);
-        }
-        let is_older = scenario.composition.is_some_and(|composition| composition.older == Some(datacenter));
-        if is_older || (scenario.has_older_secondary() && datacenter != PRIMARY) {
-            server.install(composed::OLDER_LEVEL);
+        if scenario.starts_with_previous_release(datacenter) {
+            server.install(FeatureLevel::OLDEST);
         }
         (host, Arc::new(server))
     });
@@ -489,6 +485,7 @@ fn agents(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc<
         let host = host_name(*datacenter, &name);
         let disk = Disk::new(&host, Seed(scenario.seed));
         let agent = AgentHost::new(*datacenter, &name, &host, disk, HostClock::new(clock.clone()));
+        agent.install(scenario.agent_release(&name));
         (host, Arc::new(agent))
     });
     hosts.collect()

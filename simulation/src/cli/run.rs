@@ -112,7 +112,7 @@ pub(super) struct RunArgs {
         ]
     )]
     http: bool,
-    /// Choose a random range of seeds in which agents and datacenters of two releases enforce intentions for ports
+    /// Choose a random range of seeds in which agents and datacenters of different releases enforce intentions for ports
     #[arg(
         long,
         conflicts_with_all = [

@@ -36,10 +36,9 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
 }
 
 /// Plans one restart of a whole datacenter with the same wrong clock, like a site that comes back without its NTP
-/// server. Applies to 1/8 of the runs. Runs with an upgrade are excluded: until the upgrade finishes, the datacenter
-/// behaves like the previous release, in which such a clock expires the roots.
+/// server. Applies to 1/8 of the runs.
 pub(super) fn plan_for_whole_datacenter(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
-    if !random.random_ratio(1, 8) || scenario.is_upgraded() {
+    if !random.random_ratio(1, 8) {
         return Vec::new();
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod advice_converges;
 pub(crate) mod change_model;
 pub(crate) mod claims_gain_nothing;
 pub(crate) mod one_primary_or_reported;
+pub(crate) mod outdated_peer_is_refused;
 pub(crate) mod role_model;
 pub(crate) mod secondary_mirrors_primary;
 pub(crate) mod switchover_is_safe;

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use carrack_authority::{id::FeatureLevel, key::KeyKind};
+use carrack_authority::key::KeyKind;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +13,6 @@ use crate::{faults::plan_for_script, random::Seed};
 pub const SEEDS: Range<u64> = 8 * SEEDS_PER_BLOCK..9 * SEEDS_PER_BLOCK;
 /// The seeds of the composed runs in which the operator offboards a person.
 pub const OFFBOARDING_SEEDS: Range<u64> = 16 * SEEDS_PER_BLOCK..17 * SEEDS_PER_BLOCK;
-
-/// The newest feature level that has no history of primaries.
-pub const OLDER_LEVEL: FeatureLevel = FeatureLevel(5);
 
 /// The seeds of a block below this number have no token with a dead address, because CI and the mutants depend on
 /// their traces.
@@ -29,7 +26,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Composition {
-    /// The datacenter whose servers support only [`OLDER_LEVEL`].
+    /// The datacenter whose servers run the previous release.
     pub older: Option<usize>,
     /// The secondary whose credentials an attacker uses. The operator never makes it the primary.
     pub liar: Option<usize>,

@@ -1,10 +1,13 @@
-//! The scenario in which agents and datacenters of two releases enforce changing intentions for ports.
+//! The scenario in which agents and datacenters of different releases enforce changing intentions for ports.
 
 use std::{ops::Range, time::Duration};
+
+use carrack_authority::id::FeatureLevel;
 
 use super::{FederationScenario, Scenario, takeover::SEEDS_PER_BLOCK};
 use crate::{
     faults::{end_of, plan_for_script},
+    invariants::federation::outdated_peer_is_refused::OUTDATED_LEVEL,
     random::Seed,
     world::PRIMARY,
 };
@@ -31,13 +34,17 @@ impl Scenario {
         self
     }
 
-    /// Returns whether the agent with this name runs an older release. Each datacenter has one that does.
-    pub(crate) fn is_older_agent(&self, name: &str) -> bool {
-        self.has_ports && ["agent2", "agent4"].contains(&name)
+    /// Returns the feature level of the release with which an agent first starts.
+    pub(crate) fn agent_release(&self, name: &str) -> FeatureLevel {
+        match name {
+            "agent2" if self.has_ports => OUTDATED_LEVEL,
+            "agent4" if self.has_ports => FeatureLevel::OLDEST,
+            _ => FeatureLevel::SUPPORTED,
+        }
     }
 
-    /// Returns whether the secondary runs an older release, as it does in every fourth run.
-    pub(crate) const fn has_older_secondary(&self) -> bool {
+    /// Returns whether the secondary runs the previous release, as it does in every fourth run.
+    pub(super) const fn has_older_secondary(&self) -> bool {
         self.has_ports && self.seed % 4 == 3
     }
 }

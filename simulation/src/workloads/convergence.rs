@@ -9,12 +9,8 @@ use carrack_authority::{
         intention::Intention,
     },
     federation::{Datacenter, Table},
-    id::{FeatureLevel, KeyId, Revision},
+    id::{KeyId, Revision},
     issuance::service_names::AssignedNames,
-    levels::{
-        EXPOSURE, ROLES, SERVICE_NAMES,
-        readers::{is_readable, is_token_readable},
-    },
     revocation::Revocation,
     roots::root::{Root, RootPhase},
     time::Timestamp,
@@ -53,9 +49,7 @@ fn replication_difference(primary: &State, secondary: &State) -> Option<String> 
         return Some("its own datacenter record or server list".into());
     }
 
-    // A secondary that has not finished its upgrade receives only the records that its feature level supports.
-    let level = secondary.cluster().feature_level();
-    Table::ALL.into_iter().find_map(|table| first_difference(primary, secondary, table, level))
+    Table::ALL.into_iter().find_map(|table| first_difference(primary, secondary, table))
 }
 
 /// Returns a datacenter record with the fields cleared that each datacenter sets locally.
@@ -71,14 +65,8 @@ fn replicated_activation(state: &State) -> u64 {
 }
 
 /// Returns the first difference between a table in the primary and a secondary's replica. Revisions and timestamps that
-/// are local to each log are ignored. `level` is the secondary's feature level. Records that need a higher level are
-/// ignored on both sides, because the primary does not send them.
-pub(crate) fn first_difference(
-    primary: &State,
-    secondary: &State,
-    table: Table,
-    level: FeatureLevel,
-) -> Option<String> {
+/// are local to each log are ignored.
+pub(crate) fn first_difference(primary: &State, secondary: &State, table: Table) -> Option<String> {
     let created = Revision(0);
     let modified = Revision(0);
     match table {
@@ -132,7 +120,7 @@ pub(crate) fn first_difference(
         }
         Table::Policies => {
             let policies = |state: &State| -> BTreeMap<_, _> {
-                let policies = state.access().acl().policies().filter(|policy| is_readable(&***policy, level));
+                let policies = state.access().acl().policies();
                 policies.map(|policy| (policy.id, Policy { created, modified, ..Policy::clone(policy) })).collect()
             };
             let roles = |state: &State| -> BTreeMap<_, _> {
@@ -140,14 +128,13 @@ pub(crate) fn first_difference(
                     .access()
                     .acl()
                     .roles()
-                    .filter(|_| level >= ROLES)
                     .map(|role| (role.id, acl::Role { created, modified, ..acl::Role::clone(role) }))
                     .collect()
             };
             let policy =
                 first_differing_key(&policies(primary), &policies(secondary)).map(|policy| format!("policy {policy}"));
             let names = |state: &State| -> BTreeMap<_, _> {
-                let named = state.issuance().named_services().all().filter(|_| level >= SERVICE_NAMES);
+                let named = state.issuance().named_services().all();
                 named
                     .map(|record| {
                         (record.service.clone(), AssignedNames { created, modified, ..AssignedNames::clone(record) })
@@ -167,7 +154,6 @@ pub(crate) fn first_difference(
             let tokens = |state: &State| -> BTreeMap<_, _> {
                 // Include the primary's tokens that are shadowed by a local token with the same ID.
                 let tokens = state.access().acl().tokens().chain(state.access().shadowed_tokens(state.cluster()));
-                let tokens = tokens.filter(|token| is_token_readable(token, level));
                 let tokens = tokens.filter(|token| !token.is_local && token.expires_at.is_none_or(|end| end > now));
                 tokens.map(|token| (token.accessor, Token { created, modified, ..Token::clone(token) })).collect()
             };
@@ -190,13 +176,7 @@ pub(crate) fn first_difference(
         }
         Table::RevokedIssuers => {
             // A revocation is deleted when its root is no longer trusted, and roots are replicated in another table.
-            let trusts = |state: &State, root: &KeyId| {
-                if state.cluster().supports(EXPOSURE) {
-                    state.roots().trusted_roots(state.cluster()).contains(root)
-                } else {
-                    state.roots().mesh().find(root).is_some()
-                }
-            };
+            let trusts = |state: &State, root: &KeyId| state.roots().trusted_roots(state.cluster()).contains(root);
             let is_leaving = |root: &KeyId| trusts(secondary, root) && !trusts(primary, root);
 
             let now = primary.now().max(secondary.now());
@@ -213,8 +193,7 @@ pub(crate) fn first_difference(
         }
         Table::Intentions => {
             let intentions = |state: &State| -> BTreeMap<_, _> {
-                let intentions =
-                    state.access().intentions().all().filter(|intention| is_readable(&***intention, level));
+                let intentions = state.access().intentions().all();
                 intentions
                     .map(|intention| (intention.key(), Intention { created, modified, ..Intention::clone(intention) }))
                     .collect()

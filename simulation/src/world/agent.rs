@@ -42,7 +42,6 @@ use crate::{
     },
     disk::Disk,
     invariants::configuration::settings_follow_precedence,
-    scenario::composed::OLDER_LEVEL,
     trace::{EventDetail, Kind, ProcessLifecycle},
     workloads::{self, sidecars},
 };
@@ -107,6 +106,8 @@ struct Process {
     has_crl_fault: bool,
     /// When a fault last affected this host or its network links, in simulated microseconds.
     disturbed_at: u64,
+    /// The feature level that the installed release supports. `None` means the newest release.
+    release: Option<FeatureLevel>,
 }
 
 /// Handles to the caches of a running agent.
@@ -189,6 +190,21 @@ impl AgentHost {
     /// Sets whether the service manager leaves the agent stopped.
     pub fn set_disabled(&self, is_disabled: bool) {
         self.process().is_disabled = is_disabled;
+    }
+
+    /// The feature level that the installed release supports.
+    pub fn release(&self) -> FeatureLevel {
+        self.process().release.unwrap_or(FeatureLevel::SUPPORTED)
+    }
+
+    /// Installs a release, which the agent runs from its next start on.
+    pub fn install(&self, release: FeatureLevel) {
+        self.process().release = Some(release);
+    }
+
+    /// Whether the installed release is older than the previous one.
+    pub fn is_outdated(&self) -> bool {
+        self.release() < FeatureLevel::OLDEST
     }
 
     /// Whether the current process rejects the signature of every CRL.
@@ -433,7 +449,7 @@ impl AgentHost {
             sockets: Arc::new(self.sockets.clone()),
             open_files: OpenFileLimit::UNLIMITED,
             open_storage: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
-            supports: if shared.scenario.is_older_agent(&self.name) { OLDER_LEVEL } else { FeatureLevel::SUPPORTED },
+            supports: self.release(),
         }
     }
 

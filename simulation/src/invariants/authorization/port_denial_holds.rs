@@ -1,5 +1,5 @@
-//! Invariant: an intention that denies a port denies its client in any mix of releases. A current agent decides by port.
-//! An older agent denies the whole service while any port is denied, and allows it again afterwards.
+//! Invariant: an intention that denies a port denies its client, in this release and in the previous one. A caller that
+//! passes no port is denied while any port is denied.
 
 use std::collections::BTreeMap;
 
@@ -19,22 +19,22 @@ pub(crate) struct PortModel {
 }
 
 impl PortModel {
-    fn expected(&self, is_older: bool) -> Vec<bool> {
+    fn expected(&self) -> Vec<bool> {
         let allows_every_port = self.actions.values().all(|is_allowed| *is_allowed);
         let allows = |port: Option<u16>| match port {
-            Some(port) if !is_older => self.actions.get(&port).copied().unwrap_or(true),
-            _ => allows_every_port,
+            Some(port) => self.actions.get(&port).copied().unwrap_or(true),
+            None => allows_every_port,
         };
         ASKED_PORTS.map(allows).into()
     }
 }
 
-/// Checks that every agent has reached the decisions of the model.
+/// Checks that every agent that the servers accept has reached the decisions of the model.
 pub(crate) fn check(shared: &RunContext) -> Result<(), String> {
     let model = &shared.workload_record().ports;
+    let expected = model.expected();
 
-    for agent in shared.agents.values() {
-        let expected = model.expected(shared.scenario.is_older_agent(&agent.name));
+    for agent in shared.agents.values().filter(|agent| !agent.is_outdated()) {
         let decided = model.decisions.get(&agent.host);
         if decided != Some(&expected) {
             let (host, actions) = (&agent.host, &model.actions);
@@ -51,10 +51,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_agent_must_deny_every_port() {
+    fn a_caller_without_a_port_is_denied_while_any_port_is() {
         let model = PortModel { actions: BTreeMap::from([(80, true), (9090, false)]), ..PortModel::default() };
 
-        assert_eq!(model.expected(false), [true, false, true, false]);
-        assert_eq!(model.expected(true), [false; 4]);
+        assert_eq!(model.expected(), [true, false, true, false]);
     }
 }

@@ -31,19 +31,14 @@ impl Change {
 /// Whether each change is in effect on one server. A change is absent if the server has not answered for it.
 pub(crate) type Effects = BTreeMap<Change, bool>;
 
+#[derive(Default)]
 pub(crate) struct ChangeModel {
-    /// Lost writes are listed only if the datacenter that loses them and its primary both have feature level 6.
-    has_older_release: bool,
     are_writes_exempt: bool,
     /// The datacenters in which each change was seen, and which have not been rolled back to before it.
     holders: BTreeMap<Change, BTreeSet<usize>>,
 }
 
 impl ChangeModel {
-    pub(crate) const fn new(has_older_release: bool) -> Self {
-        Self { has_older_release, are_writes_exempt: false, holders: BTreeMap::new() }
-    }
-
     pub(crate) fn acknowledge(&mut self, change: Change) {
         if change.is_withdrawal() || !self.are_writes_exempt {
             self.holders.entry(change).or_default();
@@ -54,13 +49,6 @@ impl ChangeModel {
     /// datacenter can tell its writes from those that its successor has inherited.
     pub(crate) const fn exempt_writes(&mut self) {
         self.are_writes_exempt = true;
-    }
-
-    /// Exempts the token deletions that an undeclared rollback to `restored` undoes. Below feature level 6, a secondary
-    /// replicates the revived tokens.
-    pub(crate) fn exempt_revived_tokens(&mut self, restored: &Effects) {
-        self.holders
-            .retain(|change, _| !matches!(change, Change::TokenDeletion { .. }) || restored.get(change) == Some(&true));
     }
 
     pub(crate) const fn resume_writes(&mut self) {
@@ -83,8 +71,7 @@ impl ChangeModel {
 
     pub(crate) fn observe(&mut self, datacenter: usize, effects: &Effects) {
         for (change, holders) in &mut self.holders {
-            let is_accountable = change.is_withdrawal() || !self.has_older_release;
-            if is_accountable && effects.get(change) == Some(&true) {
+            if effects.get(change) == Some(&true) {
                 holders.insert(datacenter);
             }
         }

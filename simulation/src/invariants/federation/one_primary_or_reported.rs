@@ -1,7 +1,7 @@
 //! Invariant: after a minute without faults, at most one datacenter accepts global writes, or the status reports the
-//! conflict. A report is enough only if the histories of the primaries may have diverged, a claim may be refused, a
-//! datacenter runs an older release, or a stale primary does not know its successor and so cannot authenticate it. A
-//! primary on hold accepts no ordinary write, because it may have been replaced.
+//! conflict. A report is enough only if the histories of the primaries may have diverged, a claim may be refused, or a
+//! stale primary does not know its successor and so cannot authenticate it. A primary on hold accepts no ordinary
+//! write, because it may have been replaced.
 //! Source: docs/internals/takeover.md, "Fencing".
 
 use std::{collections::BTreeSet, time::Duration};
@@ -31,8 +31,8 @@ pub(crate) struct HistoryModel {
 }
 
 impl HistoryModel {
-    pub(crate) const fn new(has_older_release: bool) -> Self {
-        Self { informed: None, epochs: 0, is_ordered: !has_older_release, may_fail_authentication: false }
+    pub(crate) const fn new() -> Self {
+        Self { informed: None, epochs: 0, is_ordered: true, may_fail_authentication: false }
     }
 
     /// Records that a datacenter may have extended its history, by a promotion, a switchover or a federation token.

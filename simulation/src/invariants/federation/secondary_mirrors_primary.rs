@@ -1,17 +1,15 @@
 //! Invariant: the data that a secondary datacenter has replicated up to a revision equals the primary's data at that
-//! revision. Records that the secondary's feature level cannot read are excluded. A secondary has only the primary's
-//! roots, and none of their private keys. Each of its issuers is recorded in the primary before it is used, and it
-//! records no leaf under an expired issuer. Source: docs/architecture.md.
+//! revision. A secondary has only the primary's roots, and none of their private keys. Each of its issuers is recorded
+//! in the primary before it is used, and it records no leaf under an expired issuer. Source: docs/architecture.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     Command, Outcome, State,
     federation::{CaTable, Change, ReplicationUpdate, Table},
-    id::{Digest, FeatureLevel, KeyId},
+    id::{Digest, KeyId},
     issuance::Issuance,
     key::Der,
-    levels::FIRST,
     roots::root::Ca,
     time::Timestamp,
     x509::CertificateFacts,
@@ -111,7 +109,7 @@ impl SecondaryMirrorsPrimary {
                 if has_later_update(applied, position, update.table) {
                     return Ok(());
                 }
-                self.check_matches_primary(update, &applied.after, context.shared.scenario.is_upgraded())
+                self.check_matches_primary(update, &applied.after)
             }
             (Command::RecordIssuer(signed), Outcome::Done) => {
                 let name = datacenter_name(context.datacenter);
@@ -134,23 +132,15 @@ impl SecondaryMirrorsPrimary {
     }
 
     /// Checks that a completely replicated table equals the primary's table at the same revision.
-    fn check_matches_primary(
-        &self,
-        update: &ReplicationUpdate,
-        secondary: &State,
-        is_upgraded: bool,
-    ) -> Result<(), String> {
+    fn check_matches_primary(&self, update: &ReplicationUpdate, secondary: &State) -> Result<(), String> {
         let to = &update.to;
         if !update.is_all || to.reading.is_some() || to.after.is_some() {
             return Ok(());
         }
 
         let Some((_, primary)) = self.states.range(..=to.revision.0).next_back() else { return Ok(()) };
-        let differs = |reads| first_difference(primary, secondary, update.table, reads);
-        match differs(FeatureLevel::SUPPORTED) {
+        match first_difference(primary, secondary, update.table) {
             None => Ok(()),
-            // During an upgrade, the secondary may not yet have the records that only the newer release can read.
-            Some(_) if is_upgraded && differs(FIRST).is_none() => Ok(()),
             Some(what) => Err(format!(
                 "table `{}` is replicated up to revision {}, but {what} differs from the primary at that revision",
                 update.table, to.revision

@@ -1,7 +1,6 @@
 //! Invariant: a datacenter rejects a deleted token or a revoked leaf until its own rollback, and after the handbacks
 //! every datacenter rejects it. A withdrawal is exempt once rollbacks have removed it from every datacenter. Only
-//! after an undeclared rollback, or below feature level 6, may the status ask the operator to repeat it. With both, a
-//! token deletion is exempt.
+//! after an undeclared rollback may the status ask the operator to repeat it.
 //! Source: docs/internals/takeover.md, "Handback".
 
 use super::{
@@ -24,8 +23,8 @@ pub(crate) fn check_kept(model: &ChangeModel, datacenter: usize, effects: &Effec
 }
 
 /// Checks that the status asks the operator to repeat a withdrawal only if no handback could have returned it.
-pub(crate) fn check_report(status: &DatacenterStatus, has_unrecorded_rollback: bool) -> Result<(), Violation> {
-    let Some(problem) = status.problem("revocation_lost").filter(|_| !has_unrecorded_rollback) else { return Ok(()) };
+pub(crate) fn check_report(status: &DatacenterStatus, has_undeclared_rollback: bool) -> Result<(), Violation> {
+    let Some(problem) = status.problem("revocation_lost").filter(|_| !has_undeclared_rollback) else { return Ok(()) };
 
     let text = format!("every rollback was declared, but no handback has returned a withdrawal: {}", problem.message);
     Err(Violation { invariant: NAME.into(), text })

@@ -1,6 +1,6 @@
 //! Invariant: an acknowledged global write is readable in the primary, or `changes_lost` has reported it. A write is
-//! exempt once rollbacks have removed it from every datacenter, if it falls between an undeclared rollback and the
-//! repair of the federation, or if a datacenter is below feature level 6.
+//! exempt once rollbacks have removed it from every datacenter, or if it falls between an undeclared rollback and the
+//! repair of the federation.
 //! Source: docs/runbooks/lost-changes.md.
 
 use super::change_model::{ChangeModel, Effects};

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, NodeId},
-    levels::COMPROMISE,
     roots::root::RootPhase,
 };
 
@@ -22,8 +21,7 @@ const NAME: &str = "compromised_keys_retired";
 
 #[derive(Default)]
 pub(crate) struct CompromisedKeysRetired {
-    /// The root keys that were in use when each compromised server was removed. Removals at feature level 1 are
-    /// skipped, because carrack records less about them, as the manual documents.
+    /// The root keys that were in use when each compromised server was removed.
     exposed_keys: BTreeMap<NodeId, BTreeSet<KeyId>>,
 }
 
@@ -32,8 +30,7 @@ impl Invariant for CompromisedKeysRetired {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
                 (Command::RemoveServer { node, .. }, Outcome::Done)
-                    if applied.before.cluster().supports(COMPROMISE)
-                        && applied.before.cluster().member(*node).is_some() =>
+                    if applied.before.cluster().member(*node).is_some() =>
                 {
                     self.exposed_keys.insert(*node, keys_in_use(&applied.before));
                 }

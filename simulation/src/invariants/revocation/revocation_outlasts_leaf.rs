@@ -1,9 +1,9 @@
 //! Invariant: no datacenter records a revocation that expires before its leaf, even if the operator gives an earlier
-//! time. If the leaf TTL was lowered, this holds only in the datacenter that issued the leaf, from feature level 5.
+//! time. If the leaf TTL was lowered, this holds only in the datacenter that issued the leaf.
 
 use std::time::Duration;
 
-use carrack_authority::{WatchKey, id::FeatureLevel};
+use carrack_authority::WatchKey;
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
@@ -30,8 +30,7 @@ impl Invariant for RevocationOutlastsLeaf {
                 continue;
             };
 
-            let knows_expiry =
-                state.issuance().log().find(&serial).is_some() && state.cluster().supports(FeatureLevel(5));
+            let knows_expiry = state.issuance().log().find(&serial).is_some();
             let is_within_ttl = not_after <= revocation.revoked_at.plus(lowest_ttl);
             if revocation.until < not_after && (knows_expiry || is_within_ttl) {
                 let text = format!("leaf {serial} is valid until {not_after}, but revoked until {}", revocation.until);

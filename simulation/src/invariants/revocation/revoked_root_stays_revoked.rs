@@ -1,9 +1,9 @@
-//! Invariant: from feature level 3, a revoked or tainted root is never prepared or activated again, even if its CA
-//! provider offers it. Source: docs/operations/rotation.md, "Banned root keys".
+//! Invariant: a revoked or tainted root is never prepared or activated again, even if its CA provider offers it.
+//! Source: docs/operations/rotation.md, "Banned root keys".
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{Command, Outcome, State, id::KeyId, levels::BANNED_ROOT_KEYS, roots::root::RootPhase};
+use carrack_authority::{Command, Outcome, State, id::KeyId, roots::root::RootPhase};
 
 use crate::{
     invariants::{Invariant, InvariantContext, observations::AppliedEntry},
@@ -22,18 +22,16 @@ impl Invariant for RevokedRootStaysRevoked {
             return;
         }
 
-        if applied.before.cluster().supports(BANNED_ROOT_KEYS) {
-            self.0.extend(applied.after.roots().tainted_roots().map(|tainted| tainted.root));
-            for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-                if let (Command::RevokeRoot { root, .. }, Outcome::Done) = (&proposal.command, outcome) {
-                    self.0.insert(*root);
-                }
+        self.0.extend(applied.after.roots().tainted_roots().map(|tainted| tainted.root));
+        for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
+            if let (Command::RevokeRoot { root, .. }, Outcome::Done) = (&proposal.command, outcome) {
+                self.0.insert(*root);
             }
-
-            let has = |state: &State, root| state.roots().mesh().find(root).is_some();
-            let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
-            context.shared.workload_record().revoked_roots.extend(removed);
         }
+
+        let has = |state: &State, root| state.roots().mesh().find(root).is_some();
+        let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
+        context.shared.workload_record().revoked_roots.extend(removed);
 
         let bundle = applied.after.roots().mesh().bundle();
         if let Some(root) =

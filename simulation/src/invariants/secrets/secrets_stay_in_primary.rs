@@ -1,7 +1,5 @@
 //! Invariant: a token secret that clients present only to the primary never leaves the server that received it, even if
-//! the request names a secondary. Every secondary must be at feature level 4 (docs/SECURITY.md).
-
-use carrack_authority::levels::{TOKEN_DIGESTS, readers::Reader};
+//! the request names a secondary. Source: docs/SECURITY.md.
 
 use crate::{
     crypto::registry::{KeyRegistry, Secret, SecretOwner},
@@ -28,16 +26,7 @@ impl Invariant for SecretsStayInPrimary {
     fn on_peer_traffic(&mut self, context: &InvariantContext<'_>, traffic: &PeerTraffic) {
         let PeerTraffic { host, port, bytes } = traffic;
 
-        // A server that is replaying its Raft log may still see the secondaries at an older feature level.
-        let has_older_secondary = context.views.get(&**host).is_none_or(|view| {
-            let mut readers = view
-                .state
-                .federation()
-                .datacenters()
-                .map(|secondary| Reader::Datacenter(secondary.name.clone(), secondary.cluster));
-            readers.any(|reader| view.state.cluster().level_of(&reader) < TOKEN_DIGESTS)
-        });
-        if has_older_secondary || context.shared.datacenter_of(host) != Some(PRIMARY) {
+        if context.shared.datacenter_of(host) != Some(PRIMARY) {
             return;
         }
 

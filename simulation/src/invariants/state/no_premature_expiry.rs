@@ -1,10 +1,9 @@
 //! Invariant: while cluster time is more than a day ahead of the true time, no leaf record or token is deleted as
-//! expired. They only appear expired because the clocks were wrong, and are still in use. A datacenter is exempt until
-//! its feature level supports clock checks, because it behaves like older releases until then.
+//! expired. They only appear expired because the clocks were wrong, and are still in use.
 
 use std::time::Duration;
 
-use carrack_authority::{Command, Entry, State, levels::CLOCKS};
+use carrack_authority::{Command, Entry, State};
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
@@ -18,7 +17,7 @@ pub(crate) struct NoPrematureExpiry;
 impl Invariant for NoPrematureExpiry {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let ahead = applied.after.now().since(context.shared.clock.now());
-        if !applied.before.cluster().supports(CLOCKS) || ahead < AHEAD_MIN {
+        if ahead < AHEAD_MIN {
             return;
         }
 

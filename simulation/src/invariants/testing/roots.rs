@@ -47,7 +47,7 @@ fn member() -> StateRecord {
         store: StoreId([0; 16]),
         addresses: Addresses { raft: "a:1".into(), grpc: "a:2".into(), wan: None },
         sealing_recipient: String::new(),
-        supports: FeatureLevel(1),
+        supports: FeatureLevel::SUPPORTED,
         certificate: None,
         former_key: None,
         request: None,

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::AgentWorker;
 use crate::{
     client::ApiRequest,
-    invariants::authorization::port_denial_holds::ASKED_PORTS,
+    invariants::{authorization::port_denial_holds::ASKED_PORTS, federation::outdated_peer_is_refused},
     workloads::{RESPONSE_TIMEOUT, issue::identity_of},
 };
 
@@ -18,7 +18,10 @@ pub(super) async fn run(mut worker: AgentWorker) {
     worker.client.set_token(worker.shared.operator_token());
 
     loop {
-        if let Some(decisions) = ask(&mut worker).await {
+        let decisions = ask(&mut worker).await;
+        if worker.agent.is_outdated() {
+            outdated_peer_is_refused::check_agent_is_empty(&worker.shared, &worker.agent, decisions.as_deref());
+        } else if let Some(decisions) = decisions {
             worker.shared.workload_record().ports.decisions.insert(worker.agent.host.clone(), decisions);
         }
         sleep(INTERVAL).await;

@@ -14,7 +14,6 @@ use carrack_authority::{
     id::{KeyId, NodeId, Serial},
     issuance::leaf::{LeafIssuer, LeafProfile},
     key::Der,
-    levels,
     roots::root::Ca,
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
@@ -125,11 +124,6 @@ impl StolenMaterial {
         let tables = [WatchKey::Roots(Ca::Mesh), WatchKey::Members, WatchKey::Issuers, WatchKey::RemoteIssuers];
         if tables.into_iter().any(is_changed) {
             self.collect_certificates(state, &own);
-        }
-
-        // Older feature levels do not record cross-signatures (docs/reference/advisories.md).
-        if !applied.before.cluster().supports(levels::EXPOSURE) {
-            return;
         }
 
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {

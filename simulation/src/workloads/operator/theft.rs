@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{id::NodeId, levels::COMPROMISE};
+use carrack_authority::id::NodeId;
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -81,9 +81,6 @@ impl Operator {
     pub(super) fn removed_last(&self, datacenter: usize) -> Result<Option<NodeId>, String> {
         let states = self.shared.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.state()));
         let newest = states.max_by_key(|applied| applied.state.index()).ok_or("no server is running")?;
-        if !newest.state.cluster().supports(COMPROMISE) {
-            return Err("this feature level has no automatic response to a compromise".into());
-        }
         Ok(newest.state.cluster().removed_members().map(|removed| removed.node).max())
     }
 }

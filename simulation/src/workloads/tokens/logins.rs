@@ -32,7 +32,6 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     worker.client.set_token(worker.shared.operator_token());
     let config = json!({ "JWTValidationPubKeys": [keys], "ClaimMappings": { "sub": "service" } });
     let method = json!({ "Name": service, "Type": "jwt", "MaxTokenTTL": "1h", "Config": config });
-    // Creating the auth method fails until the cluster reaches the feature level that supports it.
     if write(worker, "PUT", "/v1/acl/auth-method", Some(method)).await.is_none() {
         return;
     }

@@ -28,7 +28,6 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
 
     let rules = format!("namespace \"{own}\" {{ service_prefix \"\" {{ policy = \"write\" }} }}");
     let policy = json!({ "Name": own, "Rules": rules });
-    // Creating a policy with namespace rules fails until the cluster's feature level supports namespaces.
     if write(worker, "PUT", "/v1/acl/policy", Some(policy)).await.is_none() {
         return;
     }

@@ -1,7 +1,6 @@
 //! Sends requests to the primary that it forwards to a secondary. `secrets_stay_in_primary` checks that the secret of
 //! the request's token is not forwarded.
 
-use carrack_authority::levels::TOKEN_DIGESTS;
 use serde_json::json;
 
 use super::{RESPONSE_TIMEOUT, Worker, local::uuid, roles::write};
@@ -22,9 +21,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client) {
     let Ok(federation) = worker.client.call(&host, get("/v1/carrack/federation")).await else { return };
     let federation = if federation.is_success() { federation.json() } else { return };
     let mut datacenters = federation["Datacenters"].as_array().into_iter().flatten();
-    if !datacenters.any(|datacenter| {
-        datacenter["Name"] == *secondary && datacenter["FeatureLevel"].as_u64() >= Some(TOKEN_DIGESTS.0.into())
-    }) {
+    if !datacenters.any(|datacenter| datacenter["Name"] == *secondary) {
         return;
     }
 

@@ -17,7 +17,6 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     let service = format!("role-{}-{number}", worker.host);
     worker.client.set_token(worker.shared.operator_token());
     let role = json!({ "Name": service, "ServiceIdentities": [{ "ServiceName": service }] });
-    // Creating the role fails until the cluster's feature level supports roles.
     let Some(role) = write(worker, "PUT", "/v1/acl/role", Some(role)).await else { return };
 
     let token = json!({ "Description": service, "Roles": [{ "Name": service }] });

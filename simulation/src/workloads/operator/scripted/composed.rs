@@ -74,8 +74,8 @@ struct ComposedOperator<'a> {
     switchovers: Vec<Attempt>,
     /// Whether the operator leaves a fenced switchover to the servers, instead of repeating the command.
     leaves_switchovers: bool,
-    /// Whether a rollback was undeclared, or may have happened below feature level 6.
-    has_unrecorded_rollback: bool,
+    /// Whether a rollback was undeclared.
+    has_undeclared_rollback: bool,
     /// Whether no procedure has started since every status was free of problems.
     is_settled: bool,
     /// Only an offboarding run has people.
@@ -92,8 +92,8 @@ impl ScriptedOperator {
             leaver: Leaver::default(),
             script: self,
             composition,
-            changes: ChangeModel::new(composition.older.is_some()),
-            history: HistoryModel::new(composition.older.is_some()),
+            changes: ChangeModel::default(),
+            history: HistoryModel::new(),
             unused_withdrawals: Vec::new(),
             sent_withdrawals: Vec::new(),
             policies: 0,
@@ -103,7 +103,7 @@ impl ScriptedOperator {
             revoked: Vec::new(),
             removed: Vec::new(),
             switchovers: Vec::new(),
-            has_unrecorded_rollback: false,
+            has_undeclared_rollback: false,
             is_settled: true,
         };
 

@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, iter, time::Duration};
 
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{ComposedOperator, PATIENCE, changes::LOST_CHANGES};
+use super::{ComposedOperator, changes::LOST_CHANGES};
 use crate::{
     invariants::federation::{
         one_primary_or_reported::{CONFLICTS, LOST_CONTACT},
@@ -89,12 +89,6 @@ impl ComposedOperator<'_> {
         let detached = find_detached(primary, statuses, symptoms);
         for datacenter in &detached {
             self.reattach(*datacenter, primary).await?;
-
-            // Below feature level 6, a primary that does not remember a promotion ignores the token, and must be kept.
-            if self.composition.older == Some(*datacenter) && self.is_still_primary(*datacenter).await? {
-                self.script.set_primary(*datacenter);
-                return Ok(());
-            }
         }
 
         // The runbooks retire servers and replace roots last, because every datacenter must receive the new root.
@@ -102,12 +96,6 @@ impl ComposedOperator<'_> {
             self.repair_trust(primary, statuses, symptoms).await?;
         }
         Ok(())
-    }
-
-    async fn is_still_primary(&mut self, datacenter: usize) -> Outcome<bool> {
-        sleep(PATIENCE).await;
-
-        Ok(self.statuses().await?[datacenter].is_primary())
     }
 
     /// Repairs the problems that need no decision about the primary.
@@ -182,17 +170,7 @@ impl ComposedOperator<'_> {
             return Ok(());
         }
 
-        // Below feature level 6, the promotion's error advises stopping the primary, even if that is a secondary too.
-        let followed = self.datacenters().into_iter().find(|other| chosen.follows(*other));
-        let stopped = followed.filter(|_| self.composition.older.is_some());
-        if let Some(stopped) = stopped {
-            self.stop_datacenter(stopped).await;
-        }
-
         self.promote(chosen.datacenter, true).await?;
-        if let Some(stopped) = stopped {
-            self.start_datacenter(stopped);
-        }
         Ok(())
     }
 
@@ -205,9 +183,8 @@ impl ComposedOperator<'_> {
 
         let Some(switchover) = self.try_request(fenced.datacenter, "GET", STATUS_PATH, None).await else { return };
         if switchover.json()["Phase"] == "fenced" {
-            // From feature level 6, the servers end a switchover without the operator, if they can reach each other.
-            let is_connected = successor.follows(fenced.datacenter) && !self.history.may_fail_authentication;
-            let ends_by_itself = self.composition.older.is_none() && is_connected;
+            // The servers end a switchover without the operator, if they can reach each other.
+            let ends_by_itself = successor.follows(fenced.datacenter) && !self.history.may_fail_authentication;
             if (ends_by_itself && self.leaves_switchovers) || self.repeat_switchover(fenced.datacenter).await {
                 return;
             }
@@ -246,7 +223,7 @@ impl ComposedOperator<'_> {
             }
 
             if symptoms.take_due(status, &["revocation_lost"], REACTION) {
-                withdrawal_survives::check_report(status, self.has_unrecorded_rollback)?;
+                withdrawal_survives::check_report(status, self.has_undeclared_rollback)?;
 
                 let problems = &status.response.problems;
                 let mut named = self.sent_withdrawals.clone();

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     federation::Page,
-    id::Revision,
-    levels::TAKEOVER,
+    id::{FeatureLevel, Revision},
     recovery::{history::PrimaryHistory, takeover::HandbackPart},
 };
 use carrack_proto::{
@@ -139,8 +138,8 @@ impl ComposedOperator<'_> {
     async fn send_false_handback(&self, client: &mut ReportsClient<Channel>) -> Outcome {
         let page = Page { after: None, upto: None };
         let part = HandbackPart::Tokens { position: Revision(u64::MAX), page, tokens: Vec::new() };
-        let part =
-            stored::encode(Kind::Handback, Schema::for_level(TAKEOVER), &part).map_err(|error| error.to_string())?;
+        let part = stored::encode(Kind::Handback, Schema::for_level(FeatureLevel::OLDEST), &part)
+            .map_err(|error| error.to_string())?;
 
         let response = timeout(RESPONSE_TIMEOUT, client.hand_back(HandbackRequest { part: part.into() })).await;
         if matches!(response, Ok(Ok(_))) {

@@ -25,7 +25,7 @@ impl ComposedOperator<'_> {
     /// Follows docs/runbooks/lost-primary.md. The lost primary keeps its disks, and returns later.
     pub(super) async fn replace_primary(&mut self) -> Outcome {
         // A secondary that has missed an epoch or a revocation needs a token.
-        let are_secondaries_current = self.is_settled && self.is_calm() && self.composition.older.is_none();
+        let are_secondaries_current = self.is_settled && self.is_calm();
 
         let successor = self.draw_successor();
         self.stop_datacenter(self.script.primary).await;

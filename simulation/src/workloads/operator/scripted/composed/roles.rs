@@ -84,13 +84,6 @@ impl ComposedOperator<'_> {
 
         let mut created = self.try_request(primary, "PUT", path, Some(body.clone())).await;
         if created.is_none() {
-            // The runbook keeps a primary below feature level 6, which may ignore the token. The other one steps down
-            // only for a member, so the operator must not remove it.
-            let is_older = self.composition.older == Some(datacenter);
-            if is_older && self.status(datacenter).await.is_ok_and(|status| status.is_primary()) {
-                return Ok(());
-            }
-
             self.remove_datacenter(datacenter, primary).await;
             created = self.try_request(primary, "PUT", path, Some(body)).await;
         }

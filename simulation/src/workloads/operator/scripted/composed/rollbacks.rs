@@ -124,11 +124,8 @@ impl ComposedOperator<'_> {
         // An only server has no peer that would refuse its copy, so its operator can omit `--all-restored`.
         let is_declared = point.data.len() > 1 || !self.script.chance(4);
         if !is_declared {
-            self.has_unrecorded_rollback = true;
+            self.has_undeclared_rollback = true;
             self.changes.exempt_writes();
-        }
-        if !is_declared && self.composition.older.is_some_and(|older| older != datacenter) {
-            self.changes.exempt_revived_tokens(&point.effects);
         }
         if point.recoveries < self.restore_points[&datacenter].recoveries {
             self.history.distrust_servers();
@@ -190,7 +187,6 @@ impl ComposedOperator<'_> {
 
     async fn start_rolled_back(&mut self, datacenter: usize, servers: &[Arc<Server>], restored: &Effects) -> Outcome {
         self.history.roll_back(datacenter);
-        self.has_unrecorded_rollback |= self.composition.older == Some(datacenter);
         if self.changes.roll_back(datacenter, restored).iter().any(Change::is_withdrawal) {
             self.shared.mark(CoveragePoint::WithdrawalRolledBack);
         }
