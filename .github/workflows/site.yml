@@ -1,7 +1,7 @@
 name: Manual
 on:
   pull_request:
-    paths: [README.md, "docs/**", .ci/build-site]
+    paths: [README.md, CHANGELOG.md, "docs/**", .ci/build-site]
   push:
     branches: [main]
 permissions:

@@ -8,12 +8,13 @@ use std::{
 };
 
 /// The allowed top-level entries of the repository.
-const ENTRIES: [&str; 21] = [
+const ENTRIES: [&str; 22] = [
     ".cargo",
     ".ci",
     ".clippy.toml",
     ".github",
     ".gitignore",
+    "CHANGELOG.md",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",

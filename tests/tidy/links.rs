@@ -1,5 +1,5 @@
-//! Checks that each link in the README and in `docs/` points to an existing file and heading. The same applies to
-//! the pages that source code and packaging name. External links are not checked.
+//! Checks that each link in the README, the changelog and `docs/` points to an existing file and heading. The same
+//! applies to the pages that source code and packaging name. External links are not checked.
 
 use std::collections::BTreeSet;
 

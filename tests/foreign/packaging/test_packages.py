@@ -77,6 +77,8 @@ assert r"\-\-bootstrap\-expect" in manual
 assert "_carrack" in shell("a", "bash -c '. /usr/share/bash-completion/completions/carrack; complete -p carrack'")
 examples = "/usr/share/doc/carrack/examples"
 shell("a", f"carrack config validate --config {examples}/server.toml --without-recovery --advertise-address a")
+for prefix in ["a/usr", "c/usr/local"]:
+    assert Path(prefix, "share/doc/carrack/CHANGELOG.md").read_text().startswith("# Changelog")
 sbom = json.loads(Path("a/usr/share/doc/carrack/sbom.cdx.json").read_text())
 references = {component["bom-ref"] for component in [sbom["metadata"]["component"], *sbom["components"]]}
 assert {"openraft", "rustls", "sled"} <= {it["name"] for it in sbom["components"] if it.get("hashes")}
