@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     id::{Digest, Revision},
-    levels::AGENT_BUNDLE_QUERIES,
     plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge, awaits_every_agent},
     roots::{party::PartyId, root::Ca},
     spiffe::Name,
@@ -163,7 +162,7 @@ async fn agents_without_bundle(context: &ServerContext, state: &State, timers: &
     let mut unknown = Vec::from_iter(state.cluster().agents().filter(|agent| is_unknown(&agent.public_key)));
     unknown.retain(|agent| !is_dismissed(state, &agent.node));
 
-    if state.cluster().supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= timers.query_at {
+    if Instant::now() >= timers.query_at {
         for agents in unknown.chunks(ANNOUNCED_MAX) {
             let bundle_holders = agents.iter().map(|agent| agent.public_key.0.to_vec().into()).collect();
             let query = AgentsHere { agents: Vec::new(), bundle_holders, bundle: bundle.0 };
