@@ -14,9 +14,7 @@ use crate::{
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     roots::{ca_config::BadCaConfig, root::Ca},
     spiffe::Name,
-    text::stable_text::{
-        BOOTSTRAP_NOT_ALLOWED, NOT_FOUND_SUFFIX, PERMISSION_DENIED, REVISION_CHANGED, REVISION_EXPECTED,
-    },
+    text::stable_text::{BOOTSTRAP_NOT_ALLOWED, PERMISSION_DENIED},
     time::Timestamp,
 };
 
@@ -179,7 +177,7 @@ pub enum Rejection {
     #[error("this datacenter is already bootstrapped")]
     AlreadyBootstrapped,
     /// A compare-and-set failed because of a concurrent change.
-    #[error("{what} {REVISION_CHANGED}{expected}{REVISION_EXPECTED}, but the current revision is {found}")]
+    #[error("{what} has changed: revision {expected} was expected, but the current revision is {found}")]
     Conflict {
         /// The record or table.
         what: String,
@@ -188,7 +186,7 @@ pub enum Rejection {
         /// The current revision.
         found: Revision,
     },
-    #[error("{what}{NOT_FOUND_SUFFIX}")]
+    #[error("{what} not found")]
     NotFound {
         /// A description of the missing record.
         what: String,

@@ -203,7 +203,7 @@ impl Client {
         let code =
             response.headers().get(ERROR_CODE).and_then(|code| code.to_str().ok()).unwrap_or_default().to_owned();
         let reason = response.headers().get(ERROR_REASON);
-        let reason = reason.and_then(|reason| ErrorReason::from_response(Some(reason.as_bytes()), status, ""));
+        let reason = reason.and_then(|reason| ErrorReason::from_header(reason.as_bytes()));
         let is_cached = response.headers().get("X-Cache").is_some_and(|cache| cache == "HIT");
         let headers = response.headers().clone();
 

@@ -4,7 +4,7 @@ use std::{fmt::Display, time::Duration};
 
 use carrack_authority::{
     spiffe::Identity,
-    text::stable_text::{ACL_NOT_FOUND, NAMESPACE_PREFIX, NOT_FOUND_SUFFIX, PERMISSION_DENIED, RATE_LIMITED},
+    text::stable_text::{ACL_NOT_FOUND, PERMISSION_DENIED, RATE_LIMITED},
     x509::csr::CsrError,
 };
 use carrack_client::error_reason::ErrorReason;
@@ -94,20 +94,7 @@ impl IssueError {
     }
 
     pub fn namespace_not_found(namespace: &str) -> Self {
-        let text = format!("{PERMISSION_DENIED}{NAMESPACE_PREFIX}{namespace}`{NOT_FOUND_SUFFIX}");
+        let text = format!("{PERMISSION_DENIED}namespace `{namespace}` not found");
         Self::PermissionDenied { text, reason: Some(ErrorReason::NamespaceNotFound) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn released_agents_recognize_a_missing_namespace() {
-        assert_eq!(
-            IssueError::namespace_not_found("shop").to_string(),
-            "Permission denied: namespace `shop` not found"
-        );
     }
 }

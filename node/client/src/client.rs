@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use reqwest::{
     StatusCode,
-    header::{CONTENT_TYPE, HeaderMap, HeaderValue},
+    header::{CONTENT_TYPE, HeaderMap},
     redirect::Policy,
 };
 use serde::de::DeserializeOwned;
@@ -29,7 +29,7 @@ pub enum ClientError {
     Transport(#[source] reqwest::Error),
     #[error("the server rejected the request with status {}: {}", .0.status, .0.text)]
     Refused(Box<Refusal>),
-    /// The server has recorded the request, but has not carried it out yet. Older servers give no reason.
+    /// The server has recorded the request, but has not carried it out yet. The response may give the reason.
     #[error("{}", .0.as_deref().unwrap_or("the request was accepted but has not been carried out yet"))]
     Pending(Option<String>),
     #[error("the response exceeds the limit of {bytes_max} bytes")]
@@ -65,7 +65,7 @@ impl Refusal {
         };
 
         let status = status.as_u16();
-        let reason = ErrorReason::from_response(headers.get(ERROR_REASON).map(HeaderValue::as_bytes), status, &text);
+        let reason = headers.get(ERROR_REASON).and_then(|value| ErrorReason::from_header(value.as_bytes()));
         let value = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         Self {
             status,

@@ -15,11 +15,9 @@ use crate::{
         intention::Party,
     },
     command::Command,
-    levels::NAMESPACE_LIMITS,
     outcome::Rejection,
     spiffe::{DEFAULT_NAMESPACE, Name},
-    state::{ClusterState, check},
-    text::stable_text::NAMESPACE_PREFIX,
+    state::{ClusterState, check, replay::NAMESPACE_LIMITS},
 };
 
 impl AccessState {
@@ -49,7 +47,7 @@ impl AccessState {
         match self.namespace(name) {
             _ if self.has_namespace(name) => Ok(()),
             Some(_) => Err(check::invalid(format!("the namespace `{name}`"), "the namespace has been deleted")),
-            None => Err(check::not_found(format!("{NAMESPACE_PREFIX}{name}`"))),
+            None => Err(check::not_found(format!("namespace `{name}`"))),
         }
     }
 

@@ -14,10 +14,7 @@ use carrack_authority::{
     outcome::Rejection,
     text::{
         redacted::Redacted,
-        stable_text::{
-            ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BOOTSTRAP_NOT_LOCAL, HALTED, INTENTION_NOT_FOUND, NO_LEADER,
-            NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
-        },
+        stable_text::{ACL_NOT_FOUND, INTENTION_NOT_FOUND, NO_LEADER, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE},
     },
 };
 use carrack_base::json_body::BodyError;
@@ -61,7 +58,7 @@ pub enum HttpError {
     #[error("{PERMISSION_DENIED}{ACL_NOT_FOUND}")]
     TokenGone,
     /// A login names an auth method that does not exist. The message is Consul's.
-    #[error("{AUTH_METHOD_NOT_FOUND} \"{}\" not found", Redacted::new(.0))]
+    #[error("{ACL_NOT_FOUND}: auth method \"{}\" not found", Redacted::new(.0))]
     NoAuthMethod(String),
     /// The token lacks the required permission.
     #[error("{PERMISSION_DENIED}{0}")]
@@ -69,7 +66,8 @@ pub enum HttpError {
     /// ACL bootstrap was requested from a remote machine or through an agent. The field holds additional advice and may
     /// be empty.
     #[error(
-        "{PERMISSION_DENIED}the first management token is {BOOTSTRAP_NOT_LOCAL}: run `carrack acl bootstrap` there{0}"
+        "{PERMISSION_DENIED}the first management token is made on the machine of a server: run `carrack acl \
+         bootstrap` there{0}"
     )]
     BootstrapNotLocal(&'static str),
     /// No binding rule grants anything to an authenticated login.
@@ -124,15 +122,15 @@ pub enum HttpError {
     #[error("{0}")]
     Unavailable(String),
     /// The agent must forward the request, and cannot reach a server.
-    #[error("a server {NO_SERVER_REACHABLE}: {0}")]
+    #[error("a server has to answer this, and this agent reaches none: {0}")]
     NoServerReachable(String),
     /// The identity provider or Kubernetes API server of an auth method is unavailable.
     #[error("{0}")]
     PlatformUnavailable(String),
     /// Certificate issuance is halted.
-    #[error("{HALTED}; an operator can resume it with `carrack ca unhalt`")]
+    #[error("issuing is halted; an operator can resume it with `carrack ca unhalt`")]
     Halted,
-    /// The datacenter is a former primary that is fenced. The text begins like that of a halt.
+    /// The datacenter is a former primary that is fenced.
     #[error("{0}")]
     Fenced(String),
     /// The primary datacenter has been unreachable for too long, so it is unknown whether it has halted issuance.
@@ -379,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_keeps_the_released_status_code_and_phrase() {
+    fn each_reason_has_its_stable_status_and_code() {
         let conflict = Rejection::Conflict { what: "a policy".into(), expected: Revision(7), found: Revision(9) };
         for (error, status, code, reason) in [
             (HttpError::AclNotFound, 403, "acl_not_found", "token_not_found"),
@@ -394,9 +392,6 @@ mod tests {
             (HttpError::NoServerReachable("timeout".into()), 503, "unavailable", "no_server_reachable"),
             (HttpError::Halted, 503, "halted", "halted"),
         ] {
-            // The CLI of older releases reads only the message.
-            assert_eq!(ErrorReason::from_response(None, status, &error.to_string()), error.reason(), "{error}");
-
             let response = error.into_response();
             assert_eq!(response.status(), status, "{reason}");
             assert_eq!(response.headers()[ERROR_CODE], code);

@@ -32,7 +32,6 @@ use carrack_authority::{
     roots::root::Root,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     text::error_text::variant_words,
-    text::stable_text::HALTED,
     time::Timestamp,
     x509::{
         dns_constraints::DnsConstraints, facts::CertificateFacts, leaf_name::LeafName, served_chain::ParentCertificates,
@@ -343,7 +342,7 @@ impl IssuanceService {
             self.metrics.count_rejection(Rejection::Halted.code());
             return Err(match state.cluster().superseded_by() {
                 Some(successor) => IssueError::Fenced(format!(
-                    "{HALTED} in this datacenter, because it has given up the primary role for `{successor}`; \
+                    "issuing is halted in this datacenter, because it has given up the primary role for `{successor}`; \
                      `carrack status` shows how to continue"
                 )),
                 None => IssueError::Halted,

@@ -105,7 +105,7 @@ fn read_login_response(response: &ForwardedResponse) -> Result<Uuid, LoginFailur
     }
 
     let reason = response.headers.iter().find(|(name, _)| name == ERROR_REASON).map(|(_, value)| value.as_bytes());
-    if ErrorReason::from_response(reason, status.as_u16(), &text) == Some(ErrorReason::PlatformUnavailable) {
+    if reason.and_then(ErrorReason::from_header) == Some(ErrorReason::PlatformUnavailable) {
         return Err(LoginFailure::PlatformUnavailable(text));
     }
     Err(LoginFailure::Unavailable(text))

@@ -5,7 +5,7 @@ mod fetch;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use carrack_authority::{access::login::METHODS_MAX, text::stable_text::PLATFORM_KEYS};
+use carrack_authority::access::login::METHODS_MAX;
 use carrack_base::{
     jwt::token::{SignedToken, VerifiedPayload},
     log,
@@ -80,7 +80,7 @@ impl FetchState {
 
     fn unavailable(&self, endpoint: &KeyEndpoint) -> VerifyError {
         let error = self.error.as_deref().unwrap_or("no request for the JWKS has completed yet");
-        VerifyError::Unavailable(format!("{PLATFORM_KEYS}{endpoint} cannot be fetched: {error}"))
+        VerifyError::Unavailable(format!("the keys at {endpoint} cannot be fetched: {error}"))
     }
 
     fn metadata(&self) -> Option<Arc<ProviderMetadata>> {

@@ -8,7 +8,6 @@ use carrack_authority::{
     },
     roots::rotation::Rotation,
     spiffe::Name,
-    text::stable_text::FORCE_ACTIVATE,
     time::{Timestamp, format_go_duration},
 };
 use carrack_client::ca::{
@@ -38,7 +37,7 @@ pub(super) fn rotation_waits(state: &State, waits: &[Wait], rotation: &Rotation,
     if let Some(last) = waits.iter().rposition(|wait| wait.state == WaitState::NeedsDecision) {
         let waited = format_go_duration(rotation.ack_timeout);
         let message = format!(
-            "the rotation has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` activates the new root without \
+            "the rotation has waited for {waited}: `carrack ca rotate --force-activate` activates the new root without \
              waiting for the agents and servers that do not have it yet; they then rely on the cross-signed certificate"
         );
         described.insert(last + 1, RotationWait { kind: Cause::OperatorDecision, message, ..RotationWait::default() });

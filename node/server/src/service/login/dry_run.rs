@@ -6,7 +6,7 @@ use carrack_authority::{
     State,
     access::login::{AuthMethod, BindingRule, OIDC},
     spiffe::Name,
-    text::{redacted::Redacted, stable_text::BINDING_RULE_TEST},
+    text::redacted::Redacted,
 };
 use carrack_base::{
     expression::{Comparison, Selector},
@@ -121,7 +121,7 @@ pub(super) fn no_grant_error(
         None => format!("this login with the attributes {}", attributes.join(" ")),
     };
 
-    let mut command = format!("{BINDING_RULE_TEST} --method {}", method.name);
+    let mut command = format!("carrack acl binding-rule test --method {}", method.name);
     if !attributes.is_empty() {
         command.push_str(" --attributes");
     }

@@ -23,7 +23,6 @@ use carrack_authority::{
     },
     audit::Actor,
     spiffe::Name,
-    text::stable_text::PLATFORM_AUTH_METHOD,
 };
 use carrack_base::log;
 use carrack_client::oidc::OidcMethods;
@@ -137,7 +136,7 @@ fn map_provider_error(method: &Name, error: &OidcError) -> ServiceError {
             "the auth method `{method}` cannot finish this sign-in at its OpenID provider: {error}"
         )),
         OidcError::Unavailable(_) => ServiceError::PlatformUnavailable(format!(
-            "{PLATFORM_AUTH_METHOD}{method}` cannot use its OpenID provider: {error}"
+            "the auth method `{method}` cannot use its OpenID provider: {error}"
         )),
     }
 }

@@ -9,7 +9,7 @@ use carrack_authority::{
     },
     audit::{Actor, LoginIdentity},
     spiffe::Name,
-    text::{redacted::Redacted, stable_text::PLATFORM_AUTH_METHOD},
+    text::redacted::Redacted,
 };
 use carrack_base::{jwt::token::UnverifiedToken, log};
 use carrack_integrations::auth::{
@@ -228,12 +228,12 @@ pub(super) fn map_kubernetes_error(method: &Name, error: &KubernetesError) -> Se
         KubernetesError::Busy => return ServiceError::Busy,
         KubernetesError::ReviewerToken(reason) => {
             format!(
-                "{PLATFORM_AUTH_METHOD}{method}` cannot verify the login token because of its own unusable \
+                "the auth method `{method}` cannot verify the login token because of its own unusable \
                  reviewer token (ServiceAccountJWT): {reason}"
             )
         }
         KubernetesError::Unavailable(reason) => {
-            format!("{PLATFORM_AUTH_METHOD}{method}` cannot query the Kubernetes API server: {reason}")
+            format!("the auth method `{method}` cannot query the Kubernetes API server: {reason}")
         }
     };
 

@@ -89,10 +89,7 @@ impl OidcArgs {
         output: &mut Output<'_>,
     ) -> Result<SignIn, CliError> {
         let client = client.for_sign_in();
-        let server = match client.send(LIST_OIDC_METHODS.request()).await {
-            Err(CliError::Refused { status: 404, .. }) => return Err(SignInError::Unsupported.into()),
-            result => result?.value,
-        };
+        let server = client.send(LIST_OIDC_METHODS.request()).await?.value;
 
         let method = self.select_method(method, &server)?;
         let attempt = Attempt { namespace: client.listed_namespace(), client, method: method.name.clone(), meta };
@@ -204,14 +201,7 @@ impl Attempt {
             issuer: authorization.issuer,
             require_issuer: true,
         };
-        match self.client.send(OIDC_CALLBACK.with_body(&finish)).await {
-            // A server of release 0.5.0 checks only an `iss` that is present. Its refusal has not spent the code.
-            Err(error) if error.is_unknown_field() => {
-                let finish = CallbackRequest { require_issuer: false, ..finish };
-                self.client.send(OIDC_CALLBACK.with_body(&finish)).await
-            }
-            result => result,
-        }
+        self.client.send(OIDC_CALLBACK.with_body(&finish)).await
     }
 
     async fn run_device_flow(self, output: &mut Output<'_>) -> Result<Response<SignInToken>, CliError> {
