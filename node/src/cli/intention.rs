@@ -55,9 +55,6 @@ pub enum IntentionCommand {
         /// Files in HCL or JSON, each with one config entry or a JSON list of entries; `-` reads standard input
         #[arg(value_name = "FILE", required = true)]
         files: Vec<PathBuf>,
-        /// Restrict a port although an older agent then denies its whole service
-        #[arg(long)]
-        force: bool,
     },
     /// Show which intention decides a connection or request, and which other intentions it overrides
     Explain(ExplainArgs),
@@ -96,9 +93,6 @@ pub struct CreateArgs {
     /// Human-readable description
     #[arg(long, default_value = "")]
     pub description: String,
-    /// Restrict a port although an older agent then denies its whole service
-    #[arg(long)]
-    pub force: bool,
 }
 
 /// The arguments of `carrack intention explain`.
@@ -133,7 +127,7 @@ impl IntentionCommand {
                 }
             }
             Self::Delete(pair) => pair.delete(client, output).await,
-            Self::Apply { files, force } => apply(files, *force, client, output).await,
+            Self::Apply { files } => apply(files, client, output).await,
             Self::Explain(arguments) => arguments.run(client, output).await,
             Self::Suggest(arguments) => arguments.run(client, output).await,
         }
@@ -197,7 +191,7 @@ const fn decision_label(is_allowed: bool) -> &'static str {
 impl CreateArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let request = self.pair.select(WRITE_INTENTION.with_body(&self.body()?));
-        let written = client.send(request.flag("keep-id", true).flag("force", self.force)).await?;
+        let written = client.send(request.flag("keep-id", true)).await?;
         for warning in written.header_warnings() {
             output.note(&warning.message);
         }

@@ -14,7 +14,7 @@ const PATH: Parameter = text("path", "The path of an HTTP request.");
 const METHOD: Parameter = text("method", "The method of that request. The default is `GET`.");
 const HEADER: Parameter =
     text("header", "A header of that request, as `Name: value`. It can be repeated up to 32 times.");
-const FORCE: Parameter = flag("force", "Restricts a port although an older agent then denies its whole service.");
+const FORCE: Parameter = flag("force", "Accepted and ignored.");
 const CAS: Parameter =
     number("cas", "The result is `false` unless the entry has this `ModifyIndex`, or 0 if it is new.");
 

@@ -2,7 +2,6 @@
 //! that was pasted by mistake.
 
 pub mod entries;
-pub mod ports;
 pub mod warnings;
 mod weakly_typed;
 

@@ -21,18 +21,13 @@ use crate::cli::{
 const LISTS: [&str; 4] = ["sources", "permissions", "header", "methods"];
 
 /// Writes every config entry in the files. All files are parsed before the first entry is written.
-pub(crate) async fn apply(
-    files: &[PathBuf],
-    is_forced: bool,
-    client: &Client,
-    output: &mut Output<'_>,
-) -> Result<(), CliError> {
+pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let entries_by_file = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
     let entries: Vec<Value> = entries_by_file.into_iter().flatten().collect();
 
     let mut written = Vec::new();
     for entry in entries {
-        let response = client.send(WRITE_CONFIG_ENTRY.with_json(&entry).flag("force", is_forced)).await?;
+        let response = client.send(WRITE_CONFIG_ENTRY.with_json(&entry)).await?;
         for warning in response.header_warnings() {
             output.note(&warning.message);
         }

@@ -10,13 +10,13 @@ use carrack_base::json_body;
 use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};
 use carrack_server::service::{
     ServiceError,
-    intention::{entries::config_entry, parse_entry},
+    intention::{entries::config_entry, parse_entry, warnings},
 };
 use serde_json::Value;
 
 use super::{
     reads::omissions,
-    writes::{check_effects, check_writable, map_missing_namespace},
+    writes::{check_writable, map_missing_namespace},
 };
 use crate::http::{
     error::HttpError,
@@ -81,7 +81,7 @@ pub(crate) async fn apply(request: RequestContext) -> Reply<bool> {
     }
 
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));
-    let warnings = check_effects(&request, view.state(), &rows)?;
+    let warnings = warnings::for_write(&rows);
     let command = Command::PutServiceIntentions { expected, destination, intentions: rows };
     let is_written = propose_cas(&request, command, expected).await?;
     request.json(&is_written)?.with_warnings(&warnings)

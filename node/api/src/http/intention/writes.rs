@@ -8,12 +8,9 @@ use carrack_authority::{
     access::intention::{Intention, Party},
     id::Revision,
 };
-use carrack_client::{
-    intention::{IntentionIdResponse, IntentionRequest},
-    warning::Warning,
-};
+use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
 use carrack_server::service::{
-    intention::{IntentionDraft, entries::entry_meta, ports, warnings},
+    intention::{IntentionDraft, entries::entry_meta, warnings},
     random_uuid,
 };
 
@@ -54,7 +51,7 @@ pub(crate) async fn put_exact(request: RequestContext, body: IntentionRequest) -
         return Err(HttpError::BadRequest(text.into()));
     }
 
-    let warnings = check_effects(&request, view.state(), slice::from_ref(&verified))?;
+    let warnings = warnings::for_write(slice::from_ref(&verified));
     let expected = former.map_or_else(Revision::default, |former| former.modified);
     put(&request, expected, Intention { meta, legacy_id, destination, ..verified }).await?;
     request.respond_true()?.with_warnings(&warnings)
@@ -86,7 +83,7 @@ pub(crate) async fn create(request: RequestContext, body: IntentionRequest) -> R
 
     let source = verified.source.clone();
     let destination = verified.destination.clone();
-    let warnings = check_effects(&request, view.state(), slice::from_ref(&verified))?;
+    let warnings = warnings::for_write(slice::from_ref(&verified));
     put(&request, Revision::default(), verified).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
         error => error,
@@ -109,7 +106,7 @@ pub(crate) async fn update(request: RequestContext, body: IntentionRequest) -> R
 
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
-    let warnings = check_effects(&request, view.state(), slice::from_ref(&verified))?;
+    let warnings = warnings::for_write(slice::from_ref(&verified));
     put(&request, former.modified, verified).await?;
     request.json(&IntentionIdResponse { id: id.to_string() })?.with_warnings(&warnings)
 }
@@ -137,16 +134,6 @@ pub(crate) async fn check_writable(
 
     let stored_name = view.state().access().intentions().stored_spelling(destination);
     Ok((view, stored_name))
-}
-
-/// Refuses a write that would cut off a service, unless the request forces it. Returns the write's warnings.
-pub(crate) fn check_effects(
-    request: &RequestContext,
-    state: &State,
-    intentions: &[Intention],
-) -> Result<Vec<Warning>, HttpError> {
-    let about_ports = ports::check_write(state, intentions, request.parameters.flag("force")?)?;
-    Ok(warnings::for_write(intentions).into_iter().chain(about_ports).collect())
 }
 
 /// Reports a missing namespace as a bad request. Commands that write intentions return `Rejection::NotFound` only for a

@@ -7,8 +7,7 @@ use carrack_client::warning::{Warning, WarningCode};
 use crate::service::pattern_warnings;
 
 const HTTP_RULES: &str = "HTTP rules deny every connection unless the destination's proxy parses HTTP. `carrack proxy` \
-    needs --http-port, or the annotation carrack.internal/http-ports, and an agent newer than 0.5.0. Envoy needs its \
-    HTTP mode.";
+    needs --http-port, or the annotation carrack.internal/http-ports. Envoy needs its HTTP mode.";
 const JWT: &str = "`carrack proxy` verifies no JWTs, so it denies every request that an intention with a JWT \
     requirement decides. Use Envoy with a JWT filter for this destination.";
 
