@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{State, access::acme::AcmeCredential, levels::ACME};
+use carrack_authority::{State, access::acme::AcmeCredential};
 use carrack_base::{config::HostPort, jwt::flattened::hmac_sha256, tls::identity::ServerIdentity};
 use carrack_ports::error_chain::format_chain;
 use serde_json::{Value, json};
@@ -161,9 +161,8 @@ fn check_available(context: &ServerContext) -> Result<(), Problem> {
     let state = &context.replica.state().state;
     let superseded =
         state.cluster().superseded_by().map(|promoted| format!("the datacenter `{promoted}` has replaced this one"));
-    let too_old = state.cluster().require(ACME).err().map(|rejection| format!("ACME is not available: {rejection}"));
 
-    let reason = context.removal_reason().map(str::to_owned).or(superseded).or(too_old);
+    let reason = context.removal_reason().map(str::to_owned).or(superseded);
     reason.map_or(Ok(()), |reason| Err(Problem::unavailable(reason)))
 }
 

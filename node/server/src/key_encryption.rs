@@ -9,7 +9,7 @@ mod wrapping_keys;
 
 use std::{io::ErrorKind, path::Path, sync::Arc, time::Duration};
 
-use carrack_authority::{State, WatchKey, levels::KEY_ENCRYPTION};
+use carrack_authority::{State, WatchKey, id::FeatureLevel};
 use carrack_base::{
     config::key_encryption::{KeyEncryptionSettings, OFF, PREVIOUS_WRAPPING_KEY, WRAPPING_KEY, WrappingBackend},
     data_directory::{DataDirectory, DataDirectoryError, encrypted_keys_path},
@@ -202,9 +202,10 @@ pub struct KeyEncryption {
 
 impl KeyEncryption {
     /// Completes the encryption of a data directory that has an identity file. The keys of an existing server stay in
-    /// plaintext while its datacenter can still be downgraded.
+    /// plaintext until its state has reached [`FeatureLevel::OLDEST`], because the release that wrote an older state
+    /// may be unable to decrypt them. The task repeats the call whenever the level changes.
     pub fn encrypt_if_supported(&self, state: &State) -> Result<(), KeyStoreError> {
-        if self.store.is_deferred() && !state.cluster().supports(KEY_ENCRYPTION) {
+        if self.store.is_deferred() && !state.cluster().supports(FeatureLevel::OLDEST) {
             Ok(())
         } else {
             self.store.encrypt()
@@ -221,8 +222,7 @@ impl KeyEncryption {
         self.active_backend().is_none().then(|| {
             format!(
                 "{WRAPPING_KEY} is set, but the private keys are still stored in plaintext; they are encrypted once \
-                 the datacenter has feature level {} (`carrack upgrade finish`) and the wrapping key is available",
-                KEY_ENCRYPTION.0
+                 the server has caught up with its datacenter and the wrapping key is available"
             )
         })
     }

@@ -29,8 +29,8 @@ use carrack_raft::ports::{ApplyObserver, FatalHook, exit_process};
 /// The host interfaces of one server: clock, randomness, keys, network and disk.
 #[derive(Clone)]
 pub struct ServerPorts {
-    /// The highest feature level that the server supports. It is this build's level, or a lower one to emulate an older
-    /// release.
+    /// The highest feature level that the server supports. It is this build's level, or a lower one to emulate the
+    /// previous release.
     pub supports: FeatureLevel,
     pub wall_clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,

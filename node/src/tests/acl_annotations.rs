@@ -1,6 +1,5 @@
 //! Reads that reproduce the written form of ACL objects, readable token secrets, and the read-only policy.
 
-use carrack_authority::id::FeatureLevel;
 use serde_json::{Value, json};
 
 use super::datacenter::Datacenter;
@@ -36,16 +35,6 @@ async fn a_read_returns_the_form_of_the_last_write() {
             assert_eq!([&written[field], &read[field]], [&body[field]; 2], "{field}");
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn feature_level_2_accepts_templates_but_stores_no_annotations() {
-    let datacenter = Datacenter::begin_at(FeatureLevel(2)).await;
-    let (_, token) = create_token(&datacenter, templated()).await;
-    assert_eq!((&token["TemplatedPolicies"], &token["NodeIdentities"][1]["Datacenter"]), (&Value::Null, &json!("dc2")));
-
-    datacenter.put(SETTING).managed().json(&json!({ "Readable": true })).expect(409).await;
-    datacenter.get("/v1/acl/policy/name/builtin/global-read-only").managed().expect(404).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

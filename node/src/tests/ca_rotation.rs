@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    id::{FeatureLevel, Revision},
+    id::Revision,
     key::KeyKind,
     plan::rotate::due_rotation,
     roots::{
@@ -289,27 +289,6 @@ async fn externally_signed_ca_is_not_rotated_on_schedule() {
     wait_for_rotation(&datacenter).await;
     let refused = put(&supplied, 409).await;
     refused.assert_error("conflict", "`carrack ca rollback`");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_jwt_key_is_published_once_the_feature_level_allows_it() {
-    let count =
-        |datacenter: &Datacenter| datacenter.server.context().replica.state().state.issuance().jwt_keys().count();
-    let datacenter = Datacenter::begin_at(FeatureLevel(1)).await;
-    assert_eq!(count(&datacenter), 0);
-    datacenter.upgrade().await.until(|datacenter| count(datacenter) == 1).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn at_level_2_skipping_the_partner_wait_is_refused_with_an_alternative() {
-    let datacenter = Datacenter::begin_at(FeatureLevel(2)).await;
-    // No wait applies, so the field has no effect.
-    let request = json!({ "SkipPartnerWait": true, "PauseBefore": "activate" });
-    let started = datacenter.put("/v1/carrack/ca/rotation").managed().json(&request).ok().await;
-
-    let path = format!("/v1/carrack/ca/rotation/{}", started["ID"]);
-    let refused = datacenter.put(&path).managed().json(&json!({ "Action": "skip-partner-wait" })).expect(400).await;
-    assert!(refused.text.contains("feature level 3") && refused.text.contains("--force-activate"), "{}", refused.text);
 }
 
 #[tokio::test(flavor = "multi_thread")]

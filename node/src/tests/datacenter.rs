@@ -9,9 +9,7 @@ use axum::{
     http::{HeaderMap, Request, StatusCode},
 };
 use carrack_api::http::{ApiState, Listener, router};
-use carrack_authority::{id::FeatureLevel, plan::upgrade::upgrade};
 use carrack_base::config::{self, Layers, Purpose};
-use carrack_client::error_reason::ErrorReason;
 use carrack_server::ServerPorts;
 use carrack_startup::{Server, StartMode};
 use serde_json::{Value, json};
@@ -56,12 +54,7 @@ pub(super) struct TestRequest<'a> {
 impl Datacenter {
     /// Starts the server, waits until it can issue certificates, and bootstraps the ACL system.
     pub(super) async fn begin() -> Self {
-        Self::begin_at(FeatureLevel::SUPPORTED).await
-    }
-
-    /// Like `begin`, with a server that supports at most `level`.
-    pub(super) async fn begin_at(level: FeatureLevel) -> Self {
-        let mut datacenter = Self::start(tempfile::tempdir().unwrap(), StartMode::Bootstrap, level).await;
+        let mut datacenter = Self::begin_without_tokens().await;
         let token = datacenter.put("/v1/acl/bootstrap").ok().await;
         datacenter.management = token["SecretID"].as_str().unwrap().to_owned();
         datacenter
@@ -69,25 +62,7 @@ impl Datacenter {
 
     /// Like `begin`, without bootstrapping the ACL system.
     pub(super) async fn begin_without_tokens() -> Self {
-        Self::start(tempfile::tempdir().unwrap(), StartMode::Bootstrap, FeatureLevel::SUPPORTED).await
-    }
-
-    /// Restarts the server with support for the newest feature level, and raises the datacenter to it.
-    pub(super) async fn upgrade(self) -> Self {
-        let Self { server, api_state, management, directory } = self;
-        drop(api_state);
-        server.stop().await;
-
-        let datacenter =
-            Self { management, ..Self::start(directory, StartMode::Restart, FeatureLevel::SUPPORTED).await };
-
-        let is_announced = |datacenter: &Self| upgrade(&datacenter.server.context().replica.state().state).can_finish();
-        datacenter.until(is_announced).await;
-        datacenter.put("/v1/carrack/upgrade/finish").managed().ok().await;
-        datacenter
-    }
-
-    async fn start(directory: TempDir, start: StartMode, supports: FeatureLevel) -> Self {
+        let directory = tempfile::tempdir().unwrap();
         let flags = BTreeMap::from([
             ("data_dir", directory.path().join("a").display().to_string()),
             ("node_name", "a".to_owned()),
@@ -107,8 +82,8 @@ impl Datacenter {
 
         // Runtime shutdown drops the server's tasks one by one. That must not exit the shared test process.
         let fatal = std::sync::Arc::new(|reason: &str| tracing::error!("the server cannot go on: {reason}"));
-        let ports = ServerPorts { fatal, supports, ..ServerPorts::for_host().unwrap() };
-        let server = Server::start(config, start, ports).await.unwrap();
+        let ports = ServerPorts { fatal, ..ServerPorts::for_host().unwrap() };
+        let server = Server::start(config, StartMode::Bootstrap, ports).await.unwrap();
 
         let api_state = ApiState::new(server.context().clone());
         let datacenter = Self { server, api_state, management: String::new(), directory };
@@ -259,13 +234,9 @@ impl TestResponse {
         self.header("x-carrack-error-code")
     }
 
-    /// The reason header. Also checks that the released CLI, which reads only the message, arrives at the same reason.
-    #[track_caller]
+    /// The reason header.
     pub(super) fn reason(&self) -> &str {
-        let header = self.header("x-carrack-error-reason");
-        let from_text = ErrorReason::from_response(None, self.status.as_u16(), &self.text);
-        assert_eq!(from_text.map_or("", ErrorReason::as_str), header, "{}", self.text);
-        header
+        self.header("x-carrack-error-reason")
     }
 
     /// Checks the error code, and that the message contains `fragment`.

@@ -2,7 +2,6 @@
 
 use axum::{Router, routing::get};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_authority::id::FeatureLevel;
 use rcgen::{KeyPair, PublicKeyData};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -49,30 +48,6 @@ fn with_field(body: &Value, name: &str, value: Value) -> Value {
     let mut body = body.clone();
     body[name] = value;
     body
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn feature_level_4_refuses_the_type() {
-    let datacenter = Datacenter::begin_at(FeatureLevel(4)).await;
-    let method = method_with_provider().await;
-
-    let refused = datacenter.put(METHODS).managed().json(&method).expect(409).await;
-    assert!(refused.text.contains("feature level 5"), "{}", refused.text);
-    assert_eq!(datacenter.get("/v1/carrack/oidc/methods").ok().await["Methods"], json!([]));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn feature_level_5_refuses_the_settings_that_its_release_cannot_read() {
-    let datacenter = Datacenter::begin_at(FeatureLevel(5)).await;
-    let method = method_with_provider().await;
-    let with_app_id = format!("{}?appid=a", method["Config"]["OIDCDiscoveryURL"].as_str().unwrap());
-
-    for (setting, value) in [("OIDCPrompt", ""), ("oidc_max_age", "5m"), ("OIDCDiscoveryURL", &with_app_id)] {
-        let later = with_field(&method, "Config", with_field(&method["Config"], setting, value.into()));
-        let refused = datacenter.put(METHODS).managed().json(&later).expect(409).await;
-        assert!(refused.text.contains("feature level 6"), "{}", refused.text);
-    }
-    write(&datacenter, METHODS, &method).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -60,18 +60,6 @@ async fn each_problem_of_a_peer_is_truncated() {
     assert_eq!(lengths, [2048; 21]);
 }
 
-#[tokio::test]
-async fn a_peers_exposed_wrapping_key_is_ignored_below_level_5() {
-    let datacenter = Datacenter::begin_at(FeatureLevel(4)).await;
-    let report = ReportResponse {
-        exposed_wrapping_key_problem: Some("exposed".into()),
-        backup_problem: Some("failed".into()),
-        ..ReportResponse::default()
-    };
-
-    assert_eq!(problems_about_peer(&datacenter, report), ["backup_failing: on server peer, failed"]);
-}
-
 /// Returns a report in which `text` derives each problem from its field's name. A new field does not compile until it
 /// is listed here.
 fn full_report(text: fn(&str) -> String) -> ReportResponse {

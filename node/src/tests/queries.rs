@@ -75,7 +75,7 @@ async fn unsupported_fields_are_accepted_only_with_their_defaults() {
     });
     let path = create(&datacenter, &defaults).await;
 
-    // Release 0.5.0 has accepted any empty value, such as the list that PHP sends for an empty map.
+    // Any empty value is accepted, such as the list that PHP sends for an empty map.
     let service = json!({ "Service": "web", "ServiceMeta": [], "Tags": "", "Near": false });
     create(&datacenter, &json!({ "Service": service, "Template": { "Type": false } })).await;
 
@@ -156,6 +156,7 @@ async fn tags_and_metadata_select_the_instances() {
 
         // Terraform sends back what it has read, which must keep the filter.
         let stored = datacenter.get(&path).managed().ok().await[0].clone();
+        assert_eq!(stored["Service"]["Namespace"], "default");
         datacenter.put(&path).managed().json(&stored).ok().await;
         assert_eq!(execute(&datacenter, &path, "").await, expected, "{stored}");
     }

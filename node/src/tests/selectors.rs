@@ -2,11 +2,14 @@
 //! compilation.
 
 use carrack_authority::{
-    Command,
+    Command, Entry, Proposal, State,
     access::login::{AuthMethod, BindKind, BindingRule, NamespaceRule},
+    cluster::member::Member,
+    command::Bootstrap,
     id::{FeatureLevel, Revision},
     spiffe::Name,
 };
+use carrack_integrations::auth::selector_cache::SelectorCache;
 use serde_json::{Value, json};
 use tokio::time::{Duration, Instant};
 use uuid::Uuid;
@@ -53,39 +56,83 @@ async fn a_new_selector_keeps_the_backslashes_of_a_pattern_and_must_be_well_form
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn status_names_the_stored_selectors_whose_meaning_changed_until_they_are_rewritten() {
-    let datacenter = Datacenter::begin_at(FeatureLevel(2)).await;
-    let changed = put_as_operator(&datacenter, "/v1/acl/binding-rule", rule(r#"unix.user matches "^pr-\d+$""#)).await;
-    let id = changed["ID"].as_str().unwrap();
-
-    let unchanged = BindingRule {
-        id: Uuid::from_u128(1),
+fn stored_rule(id: u128, selector: &str) -> Box<BindingRule> {
+    Box::new(BindingRule {
+        id: Uuid::from_u128(id),
         description: String::new(),
         method: Name::parse("auth method", "unix").unwrap(),
-        selector: r#"unix.user == != "a\.b""#.into(),
+        selector: selector.into(),
         kind: BindKind::Service,
         name: "api".into(),
         created: Revision(0),
         modified: Revision(0),
-    };
-    store(&datacenter, Command::PutBindingRule { expected: Revision(0), rule: Box::new(unchanged) }).await;
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stored_selector_in_the_old_syntax_is_still_evaluated() {
+    let datacenter = Datacenter::begin().await;
+    // The first rule also creates the auth method.
+    put_as_operator(&datacenter, "/v1/acl/binding-rule", rule("unix.user == nobody")).await;
+    let rule = stored_rule(1, r#"unix.user == != "a\.b""#);
+    store(&datacenter, Command::PutBindingRule { expected: Revision(0), rule }).await;
 
     assert_eq!(trial(&datacenter, "unix", "a.b").await[0]["Gives"], Value::Null);
     assert_eq!(trial(&datacenter, "unix", "c").await[0]["Gives"], "the service api");
+}
 
-    let is_reported_alone = async |datacenter: &Datacenter| {
-        let problems = problems(datacenter).await;
-        problems.matches(CHANGED).count() == 1 && problems.contains(&format!("{id} {CHANGED}"))
+/// Returns the commands that bootstrap a copy of the datacenter at `level`, with its auth method.
+fn commands_for_copy(state: &State, level: FeatureLevel) -> [Command; 2] {
+    let cluster = state.cluster().identity().unwrap();
+    let bootstrap = Bootstrap {
+        cluster: cluster.id,
+        datacenter: cluster.datacenter.clone(),
+        trust_domain: cluster.trust_domain.clone(),
+        feature_level: level,
+        recovery: None,
+        member: Member::clone(state.cluster().members().next().unwrap()),
+        server_root: state.roots().server().active().unwrap().material.clone(),
+        config: state.roots().ca_config().config.clone(),
     };
-    assert!(is_reported_alone(&datacenter).await);
+    let method = Box::new(AuthMethod::clone(state.access().logins().methods().next().unwrap()));
 
-    let datacenter = datacenter.upgrade().await;
-    put_as_operator(&datacenter, "/v1/acl/binding-rule", rule(r#"unix.user matches "^new-\d+$""#)).await;
-    assert!(is_reported_alone(&datacenter).await);
+    [Command::Bootstrap(Box::new(bootstrap)), Command::PutAuthMethod { expected: Revision(0), method }]
+}
 
-    put_as_operator(&datacenter, &format!("/v1/acl/binding-rule/{id}"), rule(r"unix.user matches `^pr-\d+$`")).await;
-    assert!(!problems(&datacenter).await.contains(CHANGED));
+#[tokio::test(flavor = "multi_thread")]
+async fn a_selector_that_was_stored_before_escapes_is_reported_until_it_is_rewritten() {
+    let datacenter = Datacenter::begin().await;
+    put_as_operator(&datacenter, "/v1/acl/binding-rule", rule("")).await;
+    let context = datacenter.server.context();
+
+    let apply = |state: &mut State, command| {
+        let entry =
+            Entry { stamp: context.now(), proposals: vec![Proposal { proposer: context.identity.node, command }] };
+        state.apply(state.index() + 1, &entry).outcomes.remove(0).into_result().unwrap();
+    };
+    let put_rule = |state: &mut State, id, selector| {
+        let rule = stored_rule(id, selector);
+        let expected = state.access().logins().rule(&rule.id).map(|former| former.modified).unwrap_or_default();
+        apply(state, Command::PutBindingRule { expected, rule });
+    };
+
+    let without_escapes = FeatureLevel(2);
+    let mut state = State::default();
+    for command in commands_for_copy(&context.replica.state().state, without_escapes) {
+        apply(&mut state, command);
+    }
+    put_rule(&mut state, 1, r#"unix.user matches "^pr-\d+$""#);
+    put_rule(&mut state, 2, r#"unix.user == != "a\.b""#);
+
+    apply(&mut state, Command::RaiseFeatureLevel { expected: without_escapes, level: FeatureLevel::OLDEST });
+    put_rule(&mut state, 3, r#"unix.user matches "^new-\d+$""#);
+
+    let reported = SelectorCache::default().problems(&state);
+    let changed = format!("{} {CHANGED}", Uuid::from_u128(1));
+    assert!(matches!(&reported[..], [only] if only.contains(&changed)), "{reported:?}");
+
+    put_rule(&mut state, 1, r"unix.user matches `^pr-\d+$`");
+    assert_eq!(SelectorCache::default().problems(&state), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]

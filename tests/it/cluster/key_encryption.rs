@@ -1,4 +1,4 @@
-//! Key encryption with a wrapping key in a file: rolling migrations, refused starts, the feature level, and recovery.
+//! Key encryption with a wrapping key in a file: rolling migrations, refused starts, old data, and recovery.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use carrack_tests::{
     },
     needles::Needles,
     server::{Server, Start},
-    status::{wait_for_problem, wait_for_problem_on, wait_until_resolved_on},
+    status::{wait_for_problem, wait_until_resolved_on},
     wait,
 };
 use flate2::read::GzDecoder;
@@ -66,7 +66,7 @@ fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless()
 }
 
 #[test]
-fn the_keys_of_a_level_3_datacenter_are_encrypted_when_the_upgrade_finishes() {
+fn the_keys_of_a_level_3_data_directory_are_encrypted_once_its_level_has_risen() {
     let scratch = TempDir::new().unwrap();
     let mut server = Server::new("a", scratch.path());
     let home = scratch.path().join("a");
@@ -75,21 +75,17 @@ fn the_keys_of_a_level_3_datacenter_are_encrypted_when_the_upgrade_finishes() {
     let data = server.data_directory();
     let key = write_wrapping_key(&scratch.path().join("key"));
     let identity = || fs::read_to_string(data.join("identity.toml")).unwrap();
-    let released_identity = identity();
     let sealing_key = fs::read(data.join("keys/sealing.key")).unwrap();
 
     set_wrapping_keys(&mut server, (&key, None));
     server.start(Start::Again);
     server.wait_until_ready();
-    wait_for_problem_on(&server, &token, "keys_not_encrypted", "upgrade finish");
-    assert!(identity() == released_identity && !data.join("keys/keys.enc").exists());
 
-    wait::until("the upgrade to finish", || server.carrack(&token, &["upgrade", "finish"]).output_or_reason());
     wait_until_resolved_on(&server, &token, "keys_not_encrypted");
     assert_eq!(server.status(&token).unwrap()["Members"][0]["KeyEncryption"], "file");
 
     server.kill();
-    // Every earlier release refuses an identity file whose format is not 1.
+    // The format of the identity file records that the keys are encrypted.
     assert!(identity().contains("format = 2"), "{}", identity());
     assert_no_key(&data, &Needles::of_any_key());
 

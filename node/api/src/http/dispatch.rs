@@ -415,7 +415,7 @@ fn has_local_token(api_state: &ApiState, parameters: &Parameters) -> bool {
 }
 
 /// Returns whether a workload is logging out. A secondary forwards only a person's logout, because a saved login or a
-/// UI session is bound to one address. A workload gets the released error, which names the primary.
+/// UI session is bound to one address. A workload gets an error that names the primary.
 fn is_workload_logout(api_state: &ApiState, route: &Route, parameters: &Parameters) -> bool {
     if route.path != LOG_OUT.operation.path {
         return false;

@@ -68,7 +68,6 @@ pub(crate) async fn create(request: RequestContext, body: NamespaceRequest) -> R
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::NamespaceWrite(&name), view.state())?;
     view.state().cluster().require_primary("a namespace")?;
-    view.state().require_namespaces()?;
     if name.is_default() || view.state().access().namespace(name.as_str()).is_some() {
         return Err(name_unavailable_error(&view, &name));
     }

@@ -393,7 +393,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&READ_RECOVERY_KEY, OperatorRead, recovery_key::read).any_namespace(),
         route(&REPLACE_RECOVERY_KEY, Management, recovery_key::replace).audited("recovery-key.write"),
         route(&READ_STATUS, OperatorRead, status::read).any_namespace().per_server(),
-        // These routes have their own paths, because an older release would forward the caller's token.
+        // These routes reach another datacenter without the caller's token.
         route(&READ_REMOTE_STATUS, OperatorRead, status::read)
             .any_namespace()
             .per_server()

@@ -117,7 +117,7 @@ pub(crate) fn requests_wrapping(headers: &HeaderMap) -> bool {
 }
 
 /// Rejects a request for a wrapped private key, because its client would handle the response as if it had no key.
-/// Released versions ignore the header on the other routes.
+/// The other routes ignore the header.
 pub(crate) fn refuse_wrapped_key(path: &str, headers: &HeaderMap) -> Result<(), HttpError> {
     let generates_key = ROUTES.iter().any(|route| route.path == VAULT_ISSUE.operation.path && route.matches_path(path));
 

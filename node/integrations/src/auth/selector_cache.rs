@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use carrack_authority::{State, WatchKey, access::login::AuthMethod, id::Revision, levels::SELECTOR_ESCAPES};
+use carrack_authority::{State, access::login::AuthMethod, id::Revision};
 use carrack_base::expression::{Expression, ParseExpressionError};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -55,13 +55,14 @@ impl SelectorCache {
     }
 
     /// Reports each stored selector that cannot be parsed. Also reports each one whose meaning changed because it may
-    /// date from feature level 2, when backslashes in double quotes were not escapes.
+    /// have been stored when backslashes in double quotes were not escapes.
     pub fn problems(&self, state: &State) -> Vec<String> {
-        let upgraded_at = state.modified(&WatchKey::FeatureLevel(SELECTOR_ESCAPES));
-        let may_be_old = |written_at: Revision| !state.cluster().supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
+        let is_changed = |expression: &Expression, stored: &StoredSelector<'_>| {
+            expression.has_changed_meaning() && state.selector_predates_escapes(stored.written_at)
+        };
 
         let mut problems = stored(state).filter_map(|stored| match self.get(stored.text, state) {
-            Ok(expression) if expression.has_changed_meaning() && may_be_old(stored.written_at) => Some(format!(
+            Ok(expression) if is_changed(&expression, &stored) => Some(format!(
                 "{} has a selector whose meaning changed with the upgrade: backslashes in double quotes used to \
                  be dropped, and are now escapes. Check the selector, and quote its strings with backticks to \
                  clear this problem",

@@ -3,7 +3,6 @@
 use carrack_authority::{
     State,
     id::KeyId,
-    levels::BANNED_ROOT_KEYS,
     roots::{
         root::NewRoot,
         rotation::{RotationCause, RotationEnd},
@@ -62,13 +61,8 @@ impl RootHistory {
     pub fn is_former_root(&self, ca: &CertificateFacts) -> bool {
         let id = root_id(ca);
         let rolled_back = self.state.roots().last_rolled_back().filter(|last| last.end == RotationEnd::RolledBack);
-        // Without the list of banned keys, a pruned root is indistinguishable from a revoked one.
-        let unknown_fate =
-            self.state.roots().last_rotation().filter(|_| !self.state.cluster().supports(BANNED_ROOT_KEYS));
 
-        self.is_banned(ca)
-            || rolled_back.is_some_and(|last| last.rotation.root == Some(id))
-            || unknown_fate.is_some_and(|last| last.rotation.former == id)
+        self.is_banned(ca) || rolled_back.is_some_and(|last| last.rotation.root == Some(id))
     }
 }
 

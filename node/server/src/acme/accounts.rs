@@ -8,7 +8,6 @@ use carrack_authority::{
             AccountKey, AcmeAccount, AcmeCommand, AcmeExtension, BINDING_BYTES_MAX, CONTACT_BYTES_MAX, CONTACTS_MAX,
         },
     },
-    levels::ACME_EXTENSIONS,
     time::Timestamp,
 };
 use carrack_base::jwt::flattened::{FlattenedJws, JwsError, parse_key};
@@ -91,9 +90,9 @@ pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
 
     match request.commit(AcmeCommand::CreateAccount(Box::new(account.clone()))).await {
         Ok(_) => {
-            // Earlier releases accept a binding of any size, so a padded one is omitted instead of refused.
+            // The binding is valid at any size, so a padded one is omitted instead of refused.
             let binding = fields.external_account_binding.to_string();
-            if applied.state.cluster().supports(ACME_EXTENSIONS) && binding.len() <= BINDING_BYTES_MAX {
+            if binding.len() <= BINDING_BYTES_MAX {
                 request.commit(AcmeCommand::Extend(id, AcmeExtension::Binding(binding))).await?;
             }
             Ok(respond(request, &account).created())

@@ -10,7 +10,6 @@ use carrack_authority::{
         Grant,
         service_names::{NAMES_MAX, NameOwnershipError},
     },
-    levels::ACME_EXTENSIONS,
     spiffe::{Identity, SpiffeId},
     time::{Timestamp, format_go_duration},
     x509::leaf_name::LeafName,
@@ -252,11 +251,6 @@ pub(super) async fn authorization(
         !signed.payload.is_empty() && parse_json::<Value>("payload", &signed.payload)?["status"] == "deactivated";
     let was_deactivated = acme.order_extension(order.id).deactivated.contains(&name);
     if deactivates && !was_deactivated {
-        let level = signed.applied.state.cluster().require(ACME_EXTENSIONS);
-        level.map_err(|rejection| {
-            ProblemType::Malformed.with(format!("an authorization cannot be deactivated: {rejection}"))
-        })?;
-
         let extension = OrderExtension { deactivated: [name.clone()].into(), ..OrderExtension::default() };
         request.commit(AcmeCommand::Extend(order.id, AcmeExtension::Order(extension))).await?;
     }

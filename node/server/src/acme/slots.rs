@@ -9,7 +9,6 @@ use carrack_authority::{
     id::Serial,
     issuance::Holder,
     key::KeyKind,
-    levels::ACME_EXTENSIONS,
     x509::leaf_name::LeafName,
 };
 
@@ -17,9 +16,6 @@ use super::{certificates::parse_certificate_id, orders::included_common_name};
 
 /// Returns the slot for an order's leaf. The leaf supersedes the previous one in that slot.
 pub(super) fn slot(state: &State, order: &AcmeOrder, key: KeyKind) -> String {
-    if !state.cluster().supports(ACME_EXTENSIONS) {
-        return order.slot();
-    }
     order.slot_for(&distinguishing_names(state, order), key, is_dry_run(state, order))
 }
 
@@ -45,12 +41,12 @@ fn is_dry_run(state: &State, order: &AcmeOrder) -> bool {
     previous.is_some_and(|previous| previous.leaf.is_none() && acme.order_extension(previous.id).deactivated == names)
 }
 
-/// Returns the leaves in other slots that a finalized order replaces: the one from before feature level 5, the one from
-/// a dry run, and the one that the order names in `replaces` (RFC 9773 section 5).
+/// Returns the leaves in other slots that a finalized order replaces: the one whose stored slot has no key type, the
+/// one from a dry run, and the one that the order names in `replaces` (RFC 9773 section 5).
 pub(super) fn replaced_leaves(state: &State, order: &AcmeOrder, key: KeyKind) -> Vec<Serial> {
     let log = state.issuance().log();
     let Some(new) = order.leaf.as_ref().and_then(|(serial, _)| log.find(serial)) else { return Vec::new() };
-    if !state.cluster().supports(ACME_EXTENSIONS) || is_dry_run_slot(&new.issuance.holder.slot) {
+    if is_dry_run_slot(&new.issuance.holder.slot) {
         return Vec::new();
     }
 

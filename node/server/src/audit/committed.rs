@@ -5,7 +5,6 @@ use carrack_authority::{
     audit::{Actor, Origin, Transition},
     id::Digest,
     issuance::issuer::Issuer,
-    levels::{AUDIT, AUDITED_FORCE},
     roots::rotation::RotationControl,
     spiffe::DEFAULT_NAMESPACE,
     state::{RecordChange, StateRecord},
@@ -62,13 +61,13 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
         } else {
             "success"
         };
-        let forced = before.cluster().supports(AUDITED_FORCE) && is_forced(&proposal.command, origin);
+        let forced = before.entries_show_force() && is_forced(&proposal.command, origin);
         let record = Record { handled_by, forced, ..Record::for_request(origin, outcome, after.now()) };
         return vec![complete(record, &differences)];
     }
 
-    // Below the audit feature level, a command from a request looks like one from a background task.
-    let is_own = before.cluster().supports(AUDIT) || !proposal.command.is_forwardable();
+    // In a replayed entry that cannot have an origin, a command from a request looks like one from a background task.
+    let is_own = before.entries_have_origins() || !proposal.command.is_forwardable();
     let actor = proposer.filter(|_| is_own).map_or(Actor::Unknown, |name| Actor::Server(name.clone()));
 
     let (logins, others): (Vec<_>, Vec<_>) = differences.into_iter().partition(is_login_or_logout);

@@ -7,7 +7,7 @@ use carrack_base::grpc_client::failure_reason;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{ReadAuditLogRequest, ReadAuditLogResponse, cluster_client::ClusterClient};
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{
     AuditError,
@@ -123,8 +123,6 @@ pub enum QueryError {
     Local(#[from] AuditError),
     #[error("{}", format_chain(.0))]
     Connect(tonic::transport::Error),
-    #[error("it runs a release without an audit log")]
-    Unsupported,
     #[error("{}", failure_reason(.0))]
     Request(Status),
     #[error("it did not respond in time")]
@@ -155,10 +153,7 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
 
     let call = async {
         let channel = channel_to(context, server).await.map_err(QueryError::Connect)?;
-        ClusterClient::new(channel).read_audit_log(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => QueryError::Unsupported,
-            _ => QueryError::Request(status),
-        })
+        ClusterClient::new(channel).read_audit_log(request).await.map_err(QueryError::Request)
     };
     let response = timeout(PEER_TIMEOUT, call).await.map_err(|_| QueryError::Timeout)??;
 

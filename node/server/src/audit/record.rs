@@ -105,7 +105,7 @@ pub struct Record {
     pub time: Timestamp,
     pub datacenter: String,
     pub server: String,
-    /// Distinguishes servers that have had the same name. Older releases omit it.
+    /// Distinguishes servers that have had the same name. A record in an existing file may lack it.
     #[serde(rename = "NodeID", skip_serializing_if = "Option::is_none")]
     pub node_id: Option<u64>,
     pub log: LogName,

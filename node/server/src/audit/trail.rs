@@ -16,10 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::{
-    record::{Record, UNCHANGED},
-    writer::Job,
-};
+use super::record::{Record, UNCHANGED};
 use crate::{context::ServerContext, service::login::oidc::description::person};
 
 /// The audit policy for the requests to a route or gRPC method.
@@ -226,18 +223,10 @@ impl RequestTrail {
         }
 
         let origin = self.admit(context).await?;
-        let attached = origin.for_entry(&context.replica.state().state);
-        let is_attributed = attached.is_some();
-        let proposed = context.replica.propose_with_origin(command, attached, deadline).await?;
+        let proposed = context.replica.propose_with_origin(command, Some(origin), deadline).await?;
         if let Outcome::Rejected(rejection) = &proposed.outcome {
             self.details.lock().rejection = Some(rejection.to_string());
             return Ok(proposed);
-        }
-
-        if let Some(audit) = context.audit.as_ref().filter(|_| !is_attributed) {
-            // The records of the change will lack the actor. This one supplies it, under the same Raft index.
-            let record = Record::for_request(&origin, "success", context.replica.cluster_time());
-            audit.submit(Job::Records(vec![Record { index: Some(proposed.index), ..record }])).await;
         }
 
         let mut details = self.details.lock();

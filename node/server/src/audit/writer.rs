@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use carrack_authority::{State, audit::Actor, levels::AUDIT_ACTORS, recovery::takeover::LostServers, time::Timestamp};
+use carrack_authority::{State, audit::Actor, recovery::takeover::LostServers, time::Timestamp};
 use carrack_base::{data_directory::NodeIdentity, log};
 use carrack_raft::ports::CommittedChange;
 use serde::de::DeserializeOwned;
@@ -67,7 +67,7 @@ pub(super) struct Writer {
     identity: NodeIdentity,
     /// The files and the unwritten records of each log, in the order of [`LogName::ALL`].
     logs: [(Segments, VecDeque<Record>); 4],
-    /// Whether the datacenter has reached the feature level of the archive.
+    /// Whether the last applied entry belongs to a state with an archive. A replayed entry may not.
     has_archive: bool,
     /// Whether a log may exceed its budget.
     needs_trimming: bool,
@@ -129,7 +129,7 @@ impl Writer {
             Job::Change(change) => self.add_change(&change),
             Job::Records(records) => records.into_iter().for_each(|record| self.add(record)),
             Job::Installed(skipped, state) => {
-                self.has_archive = state.cluster().supports(AUDIT_ACTORS);
+                self.has_archive = state.has_audit_archive();
                 self.skip(skipped, state.now(), "this server received them in a snapshot");
             }
             Job::Recovered(cause, time) => {
@@ -156,7 +156,7 @@ impl Writer {
     fn open(&mut self, snapshot: u64, state: &State, log_end: u64) {
         self.logs[..LogName::Archive as usize].iter_mut().for_each(|(segments, _)| segments.log_end = log_end);
         *self.health.deleted.lock() = self.stored(DELETED);
-        self.has_archive = state.cluster().supports(AUDIT_ACTORS);
+        self.has_archive = state.has_audit_archive();
 
         let checkpoint: u64 = self.stored(CHECKPOINT);
         let recovery = state.recovery().takeover().filter(|takeover| matches!(takeover.lost, LostServers::Own(_)));
@@ -185,7 +185,7 @@ impl Writer {
     fn add_change(&mut self, change: &CommittedChange) {
         let after = &change.transition.after;
         let position = change.transition.position;
-        self.has_archive = after.cluster().supports(AUDIT_ACTORS);
+        self.has_archive = after.has_audit_archive();
 
         let log = change.origin.as_ref().map(|origin| LogName::for_action(&origin.action));
         // A restart replays many logins, which need not be described again.

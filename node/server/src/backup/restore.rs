@@ -29,7 +29,7 @@ pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), Back
         return Err(BackupError::OtherCluster { datacenter: head.datacenter.clone(), found: head.cluster, expected });
     }
 
-    // Roots that were pruned before feature level 3 are not recorded, but the last two are in the active root's chain.
+    // A stored state may not have recorded its pruned roots, but the last two are in the active root's chain.
     let is_in_chain = current.roots().server().active().is_some_and(|root| root.material.chain.contains(&head.signer));
     if !current.roots().is_backup_signer(&backup.signer) && !is_in_chain {
         return Err(BackupError::UnknownSigner);

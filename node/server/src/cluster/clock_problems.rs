@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{State, cluster::clock::AHEAD_MIN, issuance::BACKDATING, levels::CLOCKS, time::Timestamp};
+use carrack_authority::{State, cluster::clock::AHEAD_MIN, time::Timestamp};
 use carrack_base::config::duration;
 use carrack_raft::Status;
 
@@ -24,17 +24,7 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
         return Some(reason);
     }
 
-    let ahead = cluster_time_skew(state, status);
-    if !state.cluster().supports(CLOCKS) && ahead > BACKDATING {
-        return Some(format!(
-            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; the start of each new \
-             certificate's validity is delayed by that amount until `carrack upgrade finish` has raised the \
-             feature level",
-            duration::format(ahead)
-        ));
-    }
-
-    let wall_time = now.minus(ahead);
+    let wall_time = now.minus(cluster_time_skew(state, status));
     let root = state.roots().mesh().active().filter(|root| root.material.not_before > wall_time)?;
     Some(format!(
         "the active root is not valid before {}, but the servers' clocks show {wall_time}, so leaves are not valid yet \
@@ -70,7 +60,7 @@ pub fn server_clock_problem(server: &str, ahead_ms: i64) -> String {
 }
 
 /// Returns how far cluster time is ahead of the servers' clocks. It is the larger of the recorded skew and the leader's
-/// own measurement, which is the only source at feature levels that do not record the skew.
+/// own measurement, which may not be recorded yet.
 pub(crate) fn cluster_time_skew(state: &State, status: &Status) -> Duration {
     let behind = u64::try_from(status.leadership.clock.median_ahead_ms.saturating_neg()).unwrap_or_default();
     state.cluster().clock().ahead.max(Duration::from_millis(behind))

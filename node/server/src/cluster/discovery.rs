@@ -27,7 +27,7 @@ use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{FindRequest, FindResponse, Peer, cluster_client::ClusterClient};
 use futures::future::join_all;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 use uuid::Uuid;
 
 use super::{
@@ -73,8 +73,6 @@ enum Verification {
 pub enum DiscoveryError {
     #[error("{}", format_chain(.0))]
     Connect(tonic::transport::Error),
-    #[error("the server runs a release that is too old to support discovery")]
-    Unsupported,
     #[error("{}", failure_reason(.0))]
     Request(Status),
     #[error("no response within {}", format_short_duration(REQUEST_TIMEOUT))]
@@ -175,10 +173,7 @@ impl PeerDiscovery {
             raft_address: self.addresses.raft.clone(),
             grpc_address: self.addresses.grpc.clone(),
         };
-        let response = ClusterClient::new(channel).find(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => DiscoveryError::Unsupported,
-            _ => DiscoveryError::Request(status),
-        })?;
+        let response = ClusterClient::new(channel).find(request).await.map_err(DiscoveryError::Request)?;
 
         let FindResponse { removed_at_ms, servers, wan_addresses } = response.into_inner();
         let server = server.get().cloned().ok_or(DiscoveryError::Unauthenticated)?;

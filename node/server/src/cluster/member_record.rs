@@ -8,7 +8,6 @@ use carrack_authority::{
     cluster::member::{Addresses, ServerCertificateRequest},
     id::{Digest, FeatureLevel, NodeId, Revision},
     key::{Der, KeyKind},
-    levels::SERVER_NAMES,
     plan::renew::{OwnRecordStep, RECHECK_INTERVAL, keeps_key, own_record},
     roots::root::Ca,
     x509::{CertificateFacts, HostNames, RequestedName, build_csr},
@@ -62,12 +61,6 @@ impl Task for MemberRecordTask {
         &[WatchKey::Members, WatchKey::Roots(Ca::Server), WatchKey::Cluster]
     }
 
-    fn persistent_errors(&self) -> Option<String> {
-        let unsupported = self.replica.state().state.cluster().require(SERVER_NAMES).err();
-        let unsupported = unsupported.filter(|_| self.names != HostNames::default());
-        unsupported.map(|rejection| format!("the server certificate lacks the names in https.names: {rejection}"))
-    }
-
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move { self.reconcile(&observed.state).await }.boxed()
     }
@@ -98,11 +91,6 @@ impl MemberRecordTask {
         }
     }
 
-    /// Returns the configured names, or none while an older leader could reject a CSR that has them.
-    fn added_names(&self, state: &State) -> HostNames {
-        if state.cluster().supports(SERVER_NAMES) { self.names.clone() } else { HostNames::default() }
-    }
-
     /// Returns whether the certificate's names differ from this server's current addresses and configured names.
     fn has_outdated_names(&self, state: &State) -> Result<bool, StepError> {
         let Some((cluster, member)) = state.cluster().identity().zip(state.cluster().member(self.node)) else {
@@ -114,7 +102,7 @@ impl MemberRecordTask {
         }
 
         let facts = CertificateFacts::read(recorded.certificate.as_bytes())?;
-        let (dns, ips) = server_alt_names(cluster, member, &self.added_names(state));
+        let (dns, ips) = server_alt_names(cluster, member, &self.names);
         let dns = BTreeSet::from_iter(dns.iter().map(ToString::to_string));
         let has_same_dns_names = dns == BTreeSet::from_iter(facts.dns_names);
         let has_same_ips = BTreeSet::from_iter(ips) == BTreeSet::from_iter(facts.ip_addresses);
@@ -128,7 +116,7 @@ impl MemberRecordTask {
             None => self.keys.pending_server_key(SERVER_KEY_KIND)?,
         };
 
-        let (csr, public_key) = request_for(&self.keys, &key, &self.added_names(state))?;
+        let (csr, public_key) = request_for(&self.keys, &key, &self.names)?;
         let request = ServerCertificateRequest { csr, public_key, revision: Revision::default() };
         self.propose(Command::RequestServerCertificate { node: self.node, request }).await
     }

@@ -14,7 +14,7 @@ use carrack_proto::{
     server::{PeerCallRequest, peer_calls_client::PeerCallsClient},
 };
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{
     context::ServerContext,
@@ -29,8 +29,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub enum PeerCallError {
     #[error("{}", format_chain(.0))]
     Connect(tonic::transport::Error),
-    #[error("it runs an older release")]
-    Unsupported,
     #[error("{}", failure_reason(.0))]
     Request(Status),
     #[error("it did not respond in time")]
@@ -49,10 +47,7 @@ pub async fn call(
         PeerCallRequest { node_id: context.identity.node.0, request: call_to_wire(&to_wire(request)).request };
     let call = async {
         let channel = channel_to(context, server).await.map_err(PeerCallError::Connect)?;
-        PeerCallsClient::new(channel).call(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => PeerCallError::Unsupported,
-            _ => PeerCallError::Request(status),
-        })
+        PeerCallsClient::new(channel).call(request).await.map_err(PeerCallError::Request)
     };
 
     let response = timeout(TIMEOUT, call).await.map_err(|_| PeerCallError::Timeout)??.into_inner().response;

@@ -5,8 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    State, WatchKey, id::Revision, levels::PRIMARY_HISTORY, plan::renew::RECHECK_INTERVAL,
-    recovery::command::RecoveryCommand,
+    State, WatchKey, id::Revision, plan::renew::RECHECK_INTERVAL, recovery::command::RecoveryCommand,
 };
 use carrack_base::log;
 use carrack_raft::AppliedState;
@@ -80,15 +79,9 @@ impl Task for RollbackTask {
             };
 
             let state = &applied.state;
-            if state.cluster().supports(PRIMARY_HISTORY) && !state.has_rollback_after(last_index) {
+            if !state.has_rollback_after(last_index) {
                 propose(&context.replica, RecoveryCommand::RecordRollback { last_index }.into()).await?;
                 return Ok(Step::Acted);
-            }
-            if !state.cluster().supports(PRIMARY_HISTORY) && state.federation().datacenters().next().is_some() {
-                log::warn!(
-                    "below feature level 6, other datacenters do not return the revocations that this one has lost; \
-                     repeat them as described in docs/runbooks/lost-changes.md"
-                );
             }
 
             // The applied state now has the hold.

@@ -12,7 +12,6 @@ use carrack_authority::{
     federation::Table,
     id::{KeyId, NodeId, Revision},
     issuance::issuer::{Issuer, IssuerPhase, IssuerRequest},
-    levels::CRLS,
     plan::{
         renew::{OwnIssuerStatus, RECHECK_INTERVAL, issuer_renewal_time, next_root_to_request, own_issuers},
         sign_crl::is_withdrawn,
@@ -389,9 +388,7 @@ impl OwnIssuerTask {
     /// restarted server may not have applied the entry that makes an issuer live yet.
     async fn delete_retired_keys(&self, state: &State) -> Result<(), StepError> {
         let is_needed = |state: &State, id: &KeyId| {
-            let signs_crls = state.cluster().supports(CRLS)
-                && !is_withdrawn(state, id)
-                && state.issuance().log().counts(id).unexpired > 0;
+            let signs_crls = !is_withdrawn(state, id) && state.issuance().log().counts(id).unexpired > 0;
             signs_crls || state.issuance().issuer(id).is_some_and(|issuer| self.is_own(issuer))
         };
 

@@ -179,8 +179,6 @@ impl JwtKeys {
                 timeout_at(deadline, publishing).await.map_err(|_| "the primary did not respond in time")??;
             }
             None => {
-                // Below feature level 3, the state machine does not check whether this server may publish a JWT key.
-                state.revocation().check_may_publish_jwt_key(&self.datacenter, self.node)?;
                 let key = JwtKey::new(self.datacenter.clone(), self.node, public_key);
                 let proposed = self.replica.propose(Command::PublishJwtKey(Box::new(key)), deadline).await?;
                 proposed.outcome.into_result()?;

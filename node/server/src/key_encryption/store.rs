@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use carrack_authority::levels::KEY_ENCRYPTION;
+use carrack_authority::id::FeatureLevel;
 use carrack_base::{
     data_directory::DataDirectory,
     keys::store::{KeySlot, KeyStore, KeyStoreError},
@@ -45,7 +45,8 @@ impl DataKey {
             path: KeySlot::Encrypted.to_string().into(),
             bytes_max: KeySlot::Encrypted.bytes_max(),
         };
-        let schema = Schema::for_level(KEY_ENCRYPTION);
+        // The previous release must be able to read the keys after a downgrade.
+        let schema = Schema::for_level(FeatureLevel::OLDEST);
 
         let named = Vec::from_iter(slots.iter().map(|(slot, bytes)| (slot.to_string(), bytes.as_slice())));
         // A reallocation would leave a copy of the keys in freed memory.

@@ -105,7 +105,7 @@ impl Host {
         opener.open(&self.data, &(self.files.clone() as _)).await
     }
 
-    /// Opens the keys as a server at feature level 4 does.
+    /// Opens and encrypts the keys, as a server does that has caught up.
     async fn start(&self, key: Option<&str>, previous: Option<&str>) -> Result<Arc<dyn KeyStore>, KeyEncryptionError> {
         let (store, encryption) = self.open(key, previous).await?;
         encryption.map(|encryption| encryption.store.encrypt()).transpose()?;

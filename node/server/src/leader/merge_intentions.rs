@@ -1,5 +1,5 @@
 //! Merges the intentions of destinations whose names differ only in letter case. Such names denote the same
-//! destination, but older releases stored them separately. Each merge is logged.
+//! destination, but a stored state can have them separately. Each merge is logged.
 
 use std::sync::Arc;
 

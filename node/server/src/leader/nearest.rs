@@ -15,7 +15,6 @@ use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
-use tonic::Code;
 
 use crate::{
     context::ServerContext,
@@ -136,9 +135,8 @@ impl NearestDatacentersTask {
 
         let sent_at = Instant::now();
         match call_with_timeout(PING_TIMEOUT, PingRequest {}, |request| client.ping(request)).await {
-            // The refusal of an older release takes one round trip too.
-            Err(status) if status.code() != Code::Unimplemented => Err(channels.handle_failure(&connection, &status)),
-            _ => Ok(sent_at.elapsed()),
+            Ok(_) => Ok(sent_at.elapsed()),
+            Err(status) => Err(channels.handle_failure(&connection, &status)),
         }
     }
 }

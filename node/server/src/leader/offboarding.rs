@@ -1,5 +1,5 @@
-//! Revokes the certificates of offboarded people. It also records the people whose sign-ins predate feature level 6, so
-//! that an offboarding finds their tokens.
+//! Revokes the certificates of offboarded people. It also records the people of stored sign-ins that have no creator,
+//! so that an offboarding finds their tokens.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,6 @@ use carrack_authority::{
         login::OIDC,
         people::{OidcAccount, PersonCommand},
     },
-    levels::TOKEN_CREATORS,
     plan::offboarding::{leaves_to_revoke, surviving_tokens},
     revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation, SMALL_REVOCATION_MAX},
     time::Timestamp,
@@ -46,16 +45,13 @@ impl Task for OffboardingTask {
     }
 
     fn watches(&self) -> &'static [WatchKey] {
-        &[WatchKey::Tombstones, WatchKey::FeatureLevel(TOKEN_CREATORS)]
+        &[WatchKey::Tombstones]
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let state = &observed.state;
             let now = self.0.now();
-            if !state.cluster().supports(TOKEN_CREATORS) {
-                return Ok(Step::Idle(CHECK_INTERVAL));
-            }
 
             let revocations = next_revocations(state, now)?;
             if !revocations.is_empty() {
@@ -94,7 +90,7 @@ fn is_owned(state: &State, token: &Token) -> bool {
     token.is_local || state.cluster().primary().is_none()
 }
 
-/// Below feature level 6, only the description of a sign-in's token names its person.
+/// If a sign-in's token was stored without a creator, only its description names the person.
 fn missing_attributions(state: &State) -> Vec<PersonCommand> {
     let acl = state.access().acl();
     let mut commands = Vec::new();

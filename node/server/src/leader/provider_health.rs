@@ -7,7 +7,6 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::KeyId,
     issuance::issuer::IssuerPhase,
-    levels::EXTERNAL_ROOTS,
     roots::{
         root::{Ca, Root},
         rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
@@ -188,9 +187,5 @@ fn should_rotate_to(state: &State, active: &Root, root: &KeyId) -> bool {
     let may_rotate =
         state.roots().check_may_rotate(state.cluster()).is_ok() && !state.cluster().clock().is_unreliable(state.now());
 
-    state.cluster().supports(EXTERNAL_ROOTS)
-        && may_rotate
-        && !is_known
-        && !was_rolled_back
-        && *root != active.material.id
+    may_rotate && !is_known && !was_rolled_back && *root != active.material.id
 }

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{Command, WatchKey, id::NodeId, levels::CREDENTIAL_HOLDERS};
+use carrack_authority::{Command, WatchKey, id::NodeId};
 use carrack_base::{data_directory::DataDirectory, log};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
@@ -48,15 +48,7 @@ impl Task for SurvivorTask {
             };
 
             log::warn!(name = %other.name, node = %other.node, "removing a lost server from the cluster during recovery");
-            let removal = if observed.state.cluster().supports(CREDENTIAL_HOLDERS) {
-                Command::RemoveLostServer { node: other.node }
-            } else {
-                if observed.state.roots().external_providers().next().is_some() {
-                    log::warn!(node = %other.node, "unless its disk is destroyed, revoke the lost server: it has the CA provider's credentials");
-                }
-                Command::RequestRemoval { node: other.node }
-            };
-            propose(&self.replica, removal).await?;
+            propose(&self.replica, Command::RemoveLostServer { node: other.node }).await?;
             Ok(Step::Acted)
         }
         .boxed()

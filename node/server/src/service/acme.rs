@@ -10,7 +10,6 @@ use carrack_authority::{
         acl::AccessorId,
         acme::{AcmeCommand, AcmeCredential, AcmeExtension, NewCredential},
     },
-    levels::{ACME, ACME_EXTENSIONS},
     roots::root::SealedKey,
     spiffe::Name,
     time::format_go_duration,
@@ -65,7 +64,6 @@ pub async fn create(
     let view = session.committed_view().await?;
     let state = view.state();
     let namespace = parse_namespace(service.namespace())?;
-    state.cluster().require(if includes_common_name { ACME_EXTENSIONS } else { ACME })?;
 
     // The state machine refuses a concurrent duplicate.
     let key_id = idempotency_key.map_or_else(|| random_uuid(server), |key| idempotent_id(service.as_str(), key));

@@ -8,7 +8,6 @@ use carrack_authority::{
         agent_settings::{InvalidSetting, Setting, SettingsChange, SettingsScope},
         member::Member,
     },
-    levels::{AGENT_SETTINGS, readers::Reader},
     spiffe::Name,
     text::redacted::Redacted,
 };
@@ -74,18 +73,6 @@ pub async fn in_use(context: &ServerContext, state: &State, node: &Name) -> Resu
             Redacted::new(node.as_str())
         )));
     };
-
-    if !state.cluster().supports(AGENT_SETTINGS) {
-        return Err(ServiceError::Conflict(format!(
-            "agent settings need feature level {AGENT_SETTINGS}; upgrade all servers, then run `carrack upgrade finish`"
-        )));
-    }
-    if state.cluster().level_of(&Reader::Agent(agent.public_key)) < AGENT_SETTINGS {
-        return Err(ServiceError::Conflict(format!(
-            "the agent `{node}` has not connected with release 0.6.0 or later, so it ignores the distributed settings \
-             and uses only its own configuration; upgrade it"
-        )));
-    }
 
     let report = match context.agent_feed.agents.configuration(&agent.public_key) {
         Some(report) => Some(report),

@@ -15,17 +15,13 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
     key::KeyKind,
-    levels::{TAKEOVER_REPAIRS, WRITTEN_CONFIG},
     roots::{
         ca_config::CaSettings,
         root::{NewRoot, Root, RootPhase},
         rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     },
     time::format_go_duration,
-    x509::{
-        CertificateFacts,
-        supplied::{SuppliedError, is_same_root},
-    },
+    x509::supplied::{SuppliedError, is_same_root},
 };
 use carrack_base::log;
 use carrack_client::{
@@ -211,11 +207,7 @@ async fn restore_lost_key(
     state: &State,
     update: &CaConfigUpdate,
 ) -> Result<Option<Vec<Command>>, ServiceError> {
-    let root = state
-        .roots()
-        .mesh()
-        .active()
-        .filter(|root| root.material.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
+    let root = state.roots().mesh().active().filter(|root| root.material.is_key_lost());
     let key = update.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
     let Some((root, source)) = root.zip(key.or(update.external.as_ref().map(KeySource::Provider))) else {
         return Ok(None);
@@ -238,9 +230,7 @@ async fn restore_lost_key(
 /// effective without it.
 pub async fn store_written_config(session: &dyn Session, expected: Revision, update: &CaConfigUpdate) {
     let applied = session.server().replica.state();
-    if !applied.state.cluster().supports(WRITTEN_CONFIG)
-        || applied.state.roots().written_ca_config() == Some(&update.keys)
-    {
+    if applied.state.roots().written_ca_config() == Some(&update.keys) {
         return;
     }
 
@@ -343,13 +333,10 @@ fn import(
     }
 }
 
-/// Rejects an operator-supplied root whose key belongs to a revoked, tainted or compromised root, or that older
-/// servers, datacenters or agents could not read. Dry runs perform this check too.
+/// Rejects an operator-supplied root whose key belongs to a revoked, tainted or compromised root. Dry runs perform this
+/// check too.
 pub fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), ServiceError> {
-    state.roots().check_not_banned(state.cluster(), root)?;
-    let facts = CertificateFacts::read(root.certificate.as_bytes());
-    let facts = facts.map_err(|error| ServiceError::Internal(format!("the imported root cannot be read: {error}")))?;
-    Ok(state.require_readers_of_root(&facts)?)
+    Ok(state.roots().check_not_banned(state.cluster(), root)?)
 }
 
 /// Returns the root in the bundle if the supplied root was rejected only because it is that same root. Consul clients
@@ -491,7 +478,7 @@ fn config_response(state: &State, settings: Option<&Settings>) -> CaConfigRespon
     CaConfigResponse {
         provider: configured_provider(state).map_or_else(|| PROVIDER.to_owned(), |provider| provider.kind.clone()),
         config: written.unwrap_or_else(|| effective.clone()),
-        effective: Some(effective),
+        effective,
         create_index: stored.created.0,
         modify_index: stored.modified.0,
         ..CaConfigResponse::default()

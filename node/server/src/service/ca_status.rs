@@ -79,7 +79,7 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
 
     let problems = trust_problems(server, state);
     let listed = problems.iter().filter(|problem| !HAVE_OWN_FIELDS.contains(&problem.code));
-    status.trust_problems = Some(listed.map(|problem| problem.message.clone()).collect());
+    status.trust_problems = listed.map(|problem| problem.message.clone()).collect();
     status.causes = status::causes::group(server, state, problems);
 
     status.leader = remote_leader_name(server, state);
@@ -147,7 +147,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
         removed_datacenters: trusted_removed_datacenters(state)
             .map(|removed| exposure::removed_datacenter_entry(&removed))
             .collect(),
-        trust_problems: None,
+        trust_problems: Vec::new(),
         compromise_warning: company_root_warning(state),
         linkerd_anchors: (state.cluster().primary().is_none()
             && state.roots().has_mesh(state.issuance(), MeshKind::Linkerd, now))

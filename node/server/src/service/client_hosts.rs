@@ -1,13 +1,12 @@
 //! Distinguishes the hosts of programs without an agent, which can have the same host name and directory.
 //!
-//! A host's ID is appended to the program's slot and name. The ID is new after an upgrade, and changes with the host's
-//! hardware, so a program takes over the records that it had before.
+//! A host's ID is appended to the program's slot and name. A stored slot may lack the ID, and the ID changes with the
+//! host's hardware, so a program takes over the records that it had before.
 
 use carrack_authority::{
     Command, State,
     id::Serial,
     issuance::{Holder, Issuance, SLOT_BYTES_MAX},
-    levels::HOST_IDS,
     revocation::crl::subscriber::SubscriberId,
     roots::party::PartyId,
     spiffe::Name,
@@ -31,9 +30,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Returns `None` below the feature level, so that servers of both releases use the same slots and names.
-    pub fn parse(state: &State, host: Option<&ClientHost>) -> Result<Option<Self>, ServiceError> {
-        let Some(host) = host else { return Ok(None) };
+    pub fn parse(host: &ClientHost) -> Result<Self, ServiceError> {
         if !ClientHost::is_valid_id(&host.id) {
             return Err(ServiceError::Invalid(format!(
                 "Host.ID must be {} lowercase hexadecimal digits",
@@ -45,7 +42,7 @@ impl Host {
             ServiceError::Invalid("Host.PreviousSerialNumber must be 20 pairs of hexadecimal digits".into())
         })?;
 
-        Ok(state.cluster().supports(HOST_IDS).then(|| Self { id: host.id.clone(), previous_leaf }))
+        Ok(Self { id: host.id.clone(), previous_leaf })
     }
 
     pub fn slot(&self, requested: &str) -> String {
@@ -99,8 +96,9 @@ pub async fn identify_program(
     name: &str,
     host: Option<&ClientHost>,
 ) -> Result<SubscriberId, ServiceError> {
+    let Some(host) = host else { return Ok(SubscriberId::for_service(service, name)) };
+    let host = Host::parse(host)?;
     let state = server.replica.state().state.clone();
-    let Some(host) = Host::parse(&state, host)? else { return Ok(SubscriberId::for_service(service, name)) };
 
     let id = SubscriberId::for_service(service, &with_host_id(name, &host.id));
     if state.has_program(&id) {
@@ -116,7 +114,7 @@ pub async fn identify_program(
     Ok(id)
 }
 
-/// Completes a program's ID that omits the host's ID, as scripts for earlier releases do. Other IDs are unchanged.
+/// Completes a program's ID that omits the host's ID. Other IDs are unchanged.
 pub fn complete_program_id(state: &State, id: SubscriberId) -> Result<SubscriberId, ServiceError> {
     if state.has_program(&id) {
         return Ok(id);

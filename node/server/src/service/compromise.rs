@@ -8,7 +8,6 @@ use carrack_authority::{
     Command, Rejection, State,
     federation::Datacenter,
     id::{KeyId, NodeId},
-    levels::COMPROMISE,
     plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
     revocation::compromise::CompromisedServer,
     roots::rotation::{RETIRED_MAX, RotationCause, RotationEnd},
@@ -64,15 +63,10 @@ pub async fn revoke_server(
 
     let server = RevocationTarget::find(state, datacenter.as_deref(), node)?;
     let is_unrevoked = |id: &KeyId| state.revocation().revoked_issuers().find(id).is_none();
-    let is_recorded = state.cluster().supports(COMPROMISE);
     let target_datacenter = server.datacenter(state)?;
 
-    let mut reported_index = state.index();
-    if is_recorded {
-        let datacenter = target_datacenter.clone();
-        let reason = reason.clone();
-        reported_index = session.propose(Command::ReportCompromise { datacenter, node, reason }).await?.index;
-    }
+    let report = Command::ReportCompromise { datacenter: target_datacenter.clone(), node, reason: reason.clone() };
+    let reported_index = session.propose(report).await?.index;
 
     let issuers = state
         .trusted_issuers()
@@ -95,11 +89,10 @@ pub async fn revoke_server(
         match start_compromise_rotation(session, state).await {
             Ok(rotation) => Some(rotation),
             // The leader starts the rotation as soon as it can, or has already started it.
-            Err(error) if is_recorded => {
+            Err(error) => {
                 log::info!("cannot start the root rotation for a compromised server yet: {error}");
                 rotation_started_since(state, session.committed_view().await?.state())
             }
-            Err(error) => return Err(error),
         }
     } else {
         None

@@ -5,7 +5,6 @@ use std::{fmt::Display, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     id::{KeyId, Revision, Serial},
-    levels::{TENANT_SHARES, WITHDRAWN_ISSUERS},
     plan::{
         crl::{gap, start_gap},
         root_crl::unlisted_issuers,
@@ -48,7 +47,6 @@ pub async fn subscribe<F: Future<Output = Result<u64, ServiceError>>>(
     let caught_up = server.replica.wait_index(subscriber.acknowledged.0, Instant::now() + START_WAIT).await;
     let mut applied = caught_up.unwrap_or_else(|| server.replica.state());
 
-    let token = token.filter(|_| applied.state.cluster().supports(TENANT_SHARES));
     if applied.state.updated_subscriber(&subscriber, token)?.is_some() {
         let command = match token {
             Some(token) => CrlCommand::SubscribeWithToken(subscriber, token),
@@ -140,19 +138,15 @@ fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
         Some(server) => format!("only server {} can sign that CRL, so check that it is running", server.name),
     };
 
-    format!("{cause}. {}", issuer_advice(state, issuer))
+    format!("{cause}. {}", issuer_advice(issuer))
 }
 
 /// Recommends the command that has verifiers reject all certificates of an issuer.
-pub(super) fn issuer_advice(state: &State, issuer: impl Display) -> String {
-    if state.cluster().supports(WITHDRAWN_ISSUERS) {
-        format!(
-            "`carrack ca withdraw --issuer {issuer}` renews the issuer's certificates, and then has verifiers reject \
-             all of the old ones"
-        )
-    } else {
-        format!("`carrack ca revoke --issuer {issuer} --force` has verifiers reject all certificates of the issuer")
-    }
+pub(super) fn issuer_advice(issuer: impl Display) -> String {
+    format!(
+        "`carrack ca withdraw --issuer {issuer}` renews the issuer's certificates, and then has verifiers reject all \
+         of the old ones"
+    )
 }
 
 /// Describes the revoked and withdrawn issuers that the CRL of `root` does not list.
@@ -163,8 +157,6 @@ fn incomplete_root_crl(state: &State, root: &Root, now: Timestamp) -> Option<Str
 
     let remedy = if state.cluster().primary().is_some() {
         "`carrack status` in the primary datacenter shows the reason".into()
-    } else if state.require_issuer_withdrawals().is_err() {
-        "Run `carrack upgrade finish` in every datacenter".into()
     } else if root.material.is_key_lost() {
         format!("The root's key is lost: run `carrack ca restore-key`, or `carrack ca revoke --root {id}`")
     } else {

@@ -21,7 +21,6 @@ use bytes::Bytes;
 use carrack_authority::{
     Command,
     access::import::{ImportChange, ImportStep, Migration},
-    levels::IMPORT,
 };
 use carrack_base::json_body::BodyError;
 use carrack_client::import::ImportReport;
@@ -77,7 +76,6 @@ pub async fn apply(session: &dyn Session, export: Bytes) -> Result<ImportReport,
 async fn prepare(session: &dyn Session, body: Bytes) -> Result<ImportPlan, ServiceError> {
     session.server().replica.state().state.check_may_import()?;
     let view = session.committed_view().await?;
-    view.state().cluster().require(IMPORT)?;
 
     let context = session.server().clone();
     let state = view.state().clone();

@@ -4,7 +4,6 @@ use carrack_authority::{
     Command, State,
     id::KeyId,
     issuance::issuer::{IssuerPhase, IssuerReference},
-    levels::AUDITED_FORCE,
     plan::waits::{WaitKind, Waits},
     roots::party::PartyId,
 };
@@ -44,11 +43,7 @@ pub async fn withdraw(
         return Ok(response);
     }
 
-    let command = if request.force && applied.state.cluster().supports(AUDITED_FORCE) {
-        Command::ForceIssuerWithdrawal(issuer)
-    } else {
-        Command::WithdrawIssuer(issuer)
-    };
+    let command = if request.force { Command::ForceIssuerWithdrawal(issuer) } else { Command::WithdrawIssuer(issuer) };
     let withdrawn = session.propose(command).await?;
     session.latest_state_after(withdrawn.index).await;
 
@@ -70,7 +65,6 @@ pub async fn plan(
 /// Returns `None` if verifiers already reject the issuer.
 fn find_issuer(state: &State, request: &IssuerWithdrawalRequest) -> Result<Option<IssuerReference>, ServiceError> {
     let id = key_id("IssuerID", &request.issuer_id)?;
-    state.require_issuer_withdrawals()?;
 
     if state.revocation().rejects_issuer(&id) {
         return Ok(None);
@@ -99,7 +93,7 @@ async fn find_certificates_in_use(context: &ServerContext, state: &State, id: Ke
     };
 
     let name = &secondary.name;
-    match selector.search_in(&context.federation.wan, state, secondary).await {
+    match selector.search_in(&context.federation.wan, secondary).await {
         Ok((leaves, mut progress)) => {
             progress.unknown_reason = progress.unknown_reason.map(|reason| format!("in datacenter {name}, {reason}"));
             progress.gone_holders.iter_mut().for_each(|holder| *holder = format!("{holder} in datacenter {name}"));

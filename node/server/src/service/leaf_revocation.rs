@@ -5,7 +5,6 @@ use carrack_authority::{
     Command, Rejection, State,
     id::Serial,
     issuance::BACKDATING,
-    levels::LEAF_REVOCATIONS,
     revocation::{BULK_REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, SMALL_REVOCATION_MAX},
     roots::ca_config::LEAF_TTL_MAX,
     time::Timestamp,
@@ -36,20 +35,14 @@ pub async fn revoke(
 ) -> Result<CommittedRevocation, ServiceError> {
     let recorded_expiry = state.issuance().log().find(&serial).map(|record| record.issuance.not_after);
     let is_primary = state.cluster().primary().is_none();
-    let commits_in_secondary = !is_primary && recorded_expiry.is_some() && state.cluster().supports(LEAF_REVOCATIONS);
+    let commits_in_secondary = !is_primary && recorded_expiry.is_some();
 
     let not_after = match (requested_expiry, recorded_expiry) {
         (Some(requested), Some(recorded)) => requested.max(recorded),
         // The state machine rejects a time in the past.
         (Some(requested), None) if requested < state.now() => requested,
         (Some(requested), None) => requested.max(latest_expiry(state, &serial, session.now())),
-        (None, Some(recorded)) if is_primary || commits_in_secondary => recorded,
-        (None, Some(recorded)) => {
-            return Err(ServiceError::Invalid(format!(
-                "NotAfter is missing: revocations are written in the primary datacenter, which does not know this \
-                 leaf's expiry time; set NotAfter to {recorded}"
-            )));
-        }
+        (None, Some(recorded)) => recorded,
         (None, None) => {
             return Err(ServiceError::Invalid(
                 "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: \
@@ -89,11 +82,6 @@ pub async fn revoke_all(
     selector: &LeafSelector,
     reason: &str,
 ) -> Result<LeafRevocations, ServiceError> {
-    if !state.cluster().supports(LEAF_REVOCATIONS) {
-        state.cluster().require_primary("a revocation")?;
-        state.cluster().require(LEAF_REVOCATIONS)?;
-    }
-
     let mut report = LeafRevocations::default();
     let own_leaves = selector.search(state, session.now());
     commit_revocations(session, own_leaves, reason, &mut report).await?;
@@ -103,8 +91,7 @@ pub async fn revoke_all(
 
     let channels = &session.server().federation.wan;
     let searches =
-        join_all(state.federation().datacenters().map(|secondary| selector.search_in(channels, state, secondary)))
-            .await;
+        join_all(state.federation().datacenters().map(|secondary| selector.search_in(channels, secondary))).await;
     for (secondary, search) in state.federation().datacenters().zip(searches) {
         match search {
             Ok((leaves, _)) => commit_revocations(session, leaves, reason, &mut report).await?,
@@ -189,7 +176,7 @@ pub(crate) fn reserve_reached(state: &State, unrevoked: usize) -> Rejection {
         "at least {unrevoked} matching certificates are NOT revoked. Delete their token, and find their issuers with \
          `carrack leaf list --format json`. {}. The rest of the revocation table is reserved for single certificates, \
          so more bulk revocations",
-        issuer_advice(state, "ID")
+        issuer_advice("ID")
     );
     Rejection::LimitReached { what, limit: BULK_REVOCATIONS_MAX as u64 }
 }

@@ -26,13 +26,12 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, State,
     access::{
-        acl::{AccessorId, Token, annotations::AclObject, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
+        acl::{AccessorId, Token, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
         login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, NewLogin},
         people::PersonCommand,
     },
     audit::Actor,
     id::Revision,
-    levels::{AUDIT, LOGIN_ATTRIBUTES, TOKEN_CREATORS},
     spiffe::Name,
     text::redacted::Redacted,
     time::Timestamp,
@@ -234,12 +233,9 @@ async fn create_token_from_rules(
     // A token with a maximum TTL is never extended, so its attributes are needed only to watch its pod.
     let is_needed =
         method.max_token_ttl.is_none() || proof.fields[node_pods::ATTESTED] == true || owning_agent.is_some();
-    let is_recorded = view.state().cluster().supports(LOGIN_ATTRIBUTES) && is_needed;
-    let attributes = Some(proof.fields.to_string()).filter(|text| is_recorded && text.len() <= ATTRIBUTES_BYTES_MAX);
+    let attributes = Some(proof.fields.to_string()).filter(|text| is_needed && text.len() <= ATTRIBUTES_BYTES_MAX);
 
-    let command = if !view.state().cluster().supports(AUDIT) {
-        AclObject::Token(token.clone()).into_command(Revision::default())
-    } else if let Some(person) = proof.person.filter(|_| view.state().cluster().supports(TOKEN_CREATORS)) {
+    let command = if let Some(person) = proof.person {
         PersonCommand::SignIn { token: token.clone(), person }.into()
     } else if let Some(attributes) = attributes {
         let mut grants = extension::grants(evaluated);

@@ -33,8 +33,8 @@ const LISTED_MAX: usize = 100;
 /// This server has no current list of the labeled namespaces.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this server does not know the labels of the Kubernetes namespaces, because its watch is failing or the datacenter is below \
-     feature level 6; `carrack status` gives the cause"
+    "this server does not know the labels of the Kubernetes namespaces, because its watch is failing; \
+     `carrack status` gives the cause"
 )]
 pub struct UnknownLabels;
 

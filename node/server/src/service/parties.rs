@@ -9,7 +9,6 @@ use carrack_authority::{
     Command, State,
     id::{KeyId, Serial},
     issuance::{Grant, HolderId, IssuanceRecord},
-    levels::{GONE_HOSTS, LOADED_TRUST},
     revocation::crl::subscriber::SubscriberId,
     roots::party::{
         GONE_PROGRAM_LEAVES_MAX, GoneParty, LoadedTrust, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId, PartyRecord,
@@ -43,7 +42,6 @@ pub async fn report_program(
     expires_at: Timestamp,
     token: Option<ProgramToken>,
 ) -> Result<(), ServiceError> {
-    state.cluster().require(LOADED_TRUST)?;
     state.access().check_namespace(service.namespace())?;
     if request.name.is_empty() {
         return Err(ServiceError::Invalid("Name is missing: choose one that identifies the program".into()));
@@ -91,7 +89,6 @@ pub async fn dismiss(
     request: PartyDismissalRequest,
 ) -> Result<PartyDismissalResponse, ServiceError> {
     let view = session.committed_view().await?;
-    view.state().cluster().require(LOADED_TRUST)?;
 
     let parties = Vec::from_iter(select(view.state(), &request, session.now())?);
     if request.gone {
@@ -129,7 +126,6 @@ async fn dismiss_gone(
     if request.parties.is_empty() {
         return Err(ServiceError::Invalid("Gone requires Parties: name each host that is destroyed".into()));
     }
-    state.cluster().require(GONE_HOSTS)?;
 
     let mut gone = Vec::new();
     let mut certificate_count = 0;

@@ -11,7 +11,6 @@ use carrack_authority::{
         people::{CLAIM_BYTES_MAX, CredentialId, DerivedCredential, OidcAccount, Person, PersonCommand, PersonId},
     },
     issuance::{Grant, IssuanceRecord},
-    levels::TOKEN_CREATORS,
     recovery::takeover::LostServers,
     spiffe::{Identity, SpiffeId, SpiffePath},
     state::UnusedToken,
@@ -61,7 +60,6 @@ pub fn with_inherited_creator(command: Command, caller: &Token, state: &State) -
 
 /// Finds the people who have `name` as their ID, their subject or one of their names.
 pub fn search(state: &State, now: Timestamp, name: &str, detail: Detail) -> Result<PeopleSearch, ServiceError> {
-    state.cluster().require(TOKEN_CREATORS)?;
     let name = name.trim();
     if name.is_empty() || name.len() > CLAIM_BYTES_MAX {
         return Err(ServiceError::Invalid(format!(

@@ -5,7 +5,6 @@ pub mod losses;
 
 use carrack_authority::{
     Command, State,
-    levels::PAUSED_PROMOTION,
     recovery::promotion::PromotionLimit,
     roots::{
         root::{BUILTIN, NewRoot},
@@ -98,17 +97,13 @@ pub fn with_limit_warnings(state: &State, own: &Name, former_primary: &Name, war
 }
 
 /// Returns the warnings about a planned promotion that has neither the key of `root` nor a pause.
-pub fn plan_warnings(state: &State, former_primary: &Name, root: &NewRoot) -> Warnings {
+pub fn plan_warnings(former_primary: &Name, root: &NewRoot) -> Warnings {
     // Only a self-signed built-in root is replaced automatically.
     if root.provider != BUILTIN || !root.chain.is_empty() {
         return Warnings::default();
     }
 
-    let advice = if state.cluster().supports(PAUSED_PROMOTION) {
-        "promote with `--pause-before activate`, and run `carrack ca resume` once they have the new root"
-    } else {
-        "run `carrack ca pause` right after the promotion; `--pause-before activate` needs feature level 5"
-    };
+    let advice = "promote with `--pause-before activate`, and run `carrack ca resume` once they have the new root";
     outage_warning(former_primary, advice)
 }
 

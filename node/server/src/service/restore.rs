@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use carrack_authority::{
     Command, Rejection, State,
-    levels::BACKUPS,
     plan::restore::{Difference, RestoreAction},
     time::Timestamp,
 };
@@ -36,7 +35,6 @@ impl VerifiedBackup {
     /// Verifies and decodes the content of a backup file.
     pub async fn load(session: &dyn Session, archive: Bytes) -> Result<Self, ServiceError> {
         let current = session.committed_view().await?.state().clone();
-        current.cluster().require(BACKUPS)?;
 
         let decode = move || backup::restore::load(&archive, &current);
         let (head, state) = session.server().backups.exclusively(decode).await?;

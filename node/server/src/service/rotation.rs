@@ -13,7 +13,6 @@ use carrack_authority::{
     Command, Rejection, State,
     id::{KeyId, Revision},
     key::KeyKind,
-    levels::{PARTNER_WAIT, ROTATIONS},
     plan::partner_wait::partner_wait,
     roots::{
         root::Root,
@@ -61,7 +60,7 @@ pub async fn start(
     let mode = Mode::Apply { allows_post_quantum };
     let view = session.committed_view().await?;
 
-    let partner_wait = options.partner_wait(session, view.state())?;
+    let partner_wait = options.partner_wait(session, view.state());
     let skips_wait = options.skips_partner_wait;
     let allows_self_signed = options.allows_self_signed;
     let request = options.request(view.state(), &session.server().providers, session.now())?;
@@ -83,7 +82,7 @@ pub async fn start(
         error => error,
     })?;
 
-    if skips_wait && view.state().cluster().supports(PARTNER_WAIT) {
+    if skips_wait {
         skip_partner_wait(session, Revision(proposed.index)).await?;
     }
     Ok(RotationStartResponse { id: proposed.index, partner_wait, warnings })
@@ -156,16 +155,6 @@ async fn skip_partner_wait(session: &dyn Session, rotation: Revision) -> Result<
     }
 }
 
-fn require_skippable_wait(state: &State) -> Result<(), ServiceError> {
-    state.cluster().require(PARTNER_WAIT).map_err(|rejection| {
-        ServiceError::Invalid(format!(
-            "the partner wait (for federated trust domains to fetch the new root) cannot be skipped: {rejection}. \
-             At this feature level, `carrack ca rotate --force-activate` skips that wait in a running rotation, \
-             and also stops waiting for agents and datacenters"
-        ))
-    })
-}
-
 fn ensure_no_rotation(state: &State) -> Result<(), ServiceError> {
     let Some(rotation) = state.roots().rotation() else { return Ok(()) };
     let id = rotation.id;
@@ -187,7 +176,7 @@ pub async fn plan(
     ensure_no_rotation(state)?;
     state.roots().check_may_rotate(state.cluster())?;
 
-    let partner_wait = options.partner_wait(session, state)?;
+    let partner_wait = options.partner_wait(session, state);
     let allows_self_signed = options.allows_self_signed;
     let request = options.request(state, &session.server().providers, session.now())?;
     let warnings = review_next_root(session, state, &request.source, request.is_cross_signed, Mode::Plan)?.into();
@@ -207,7 +196,7 @@ pub async fn plan(
         partner_wait,
         next_root: next_root.filter(|_| involves_external_provider(state, &request)),
         former_root_company_signed: has_parent_ca(&active_root(state)?.material),
-        renewals_per_second: Some(session.server().settings.renewals_per_second),
+        renewals_per_second: session.server().settings.renewals_per_second,
         warnings,
     })
 }
@@ -277,14 +266,15 @@ impl ValidatedOptions {
         })
     }
 
-    /// Returns the formatted time that this rotation waits for federated trust domains. Fails if the request skips the
-    /// wait and the feature level does not allow that.
-    fn partner_wait(&self, session: &dyn Session, state: &State) -> Result<Option<String>, ServiceError> {
-        match partner_wait(state, RotationCause::Operator, session.now(), session.server().settings.polled_refresh_hint)
-        {
-            Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
-            wait => Ok(wait.map(format_go_duration)),
+    /// Returns the formatted time that this rotation waits for federated trust domains. Returns `None` if the request
+    /// skips the wait.
+    fn partner_wait(&self, session: &dyn Session, state: &State) -> Option<String> {
+        if self.skips_partner_wait {
+            return None;
         }
+
+        let refresh_hint = session.server().settings.polled_refresh_hint;
+        partner_wait(state, RotationCause::Operator, session.now(), refresh_hint).map(format_go_duration)
     }
 
     fn request(self, state: &State, providers: &Providers, now: Timestamp) -> Result<RotationRequest, ServiceError> {
@@ -346,9 +336,6 @@ pub async fn control(
     };
 
     let view = session.committed_view().await?;
-    if control == RotationControl::SkipPartnerWait {
-        require_skippable_wait(view.state())?;
-    }
     log::warn!(%rotation, control = %carrack_authority::text::error_text::variant_words(&control), accessor = view.accessor.map(log::display), "an \
         operator is pausing, resuming or forcing a root rotation, or skipping its wait for federated trust domains");
     session.propose(Command::ControlRotation { rotation, control }).await?;
@@ -366,14 +353,11 @@ pub async fn roll_back(session: &dyn Session, request: RollbackRequest) -> Resul
     })?);
 
     let view = session.committed_view().await?;
-    let is_roll_back = |running: &&Arc<Rotation>| {
+    let is_roll_back = |running: &Arc<Rotation>| {
         running.id == rotation && running.cause == RotationCause::RollBack && running.activated_at.is_none()
     };
-    if view.state().roots().rotation().filter(is_roll_back).is_some() {
-        if !request.cancels_rollback {
-            return Ok(());
-        }
-        view.state().cluster().require(ROTATIONS)?;
+    if view.state().roots().rotation().is_some_and(is_roll_back) && !request.cancels_rollback {
+        return Ok(());
     }
 
     log::warn!(%rotation, accessor = view.accessor.map(log::display), "an operator is rolling back a rotation of the root");

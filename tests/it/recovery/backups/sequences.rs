@@ -1,5 +1,6 @@
 //! Combines recovery procedures, each of which starts from a state that an earlier one has left behind.
 
+use carrack_authority::id::FeatureLevel;
 use carrack_server::enroll::federation_token::FederationTokenText;
 use carrack_tests::{
     backup::{Operator, go_on_alone, recover},
@@ -25,10 +26,11 @@ fn secondary_with_key(name: &str, primary: &Cluster, operator: &Operator) -> Clu
 
 /// Waits until every server has applied the primary's record of its secondaries' feature levels.
 fn wait_for_history(primary: &Cluster) {
-    wait::until("every secondary to report level 6", || {
+    wait::until("every secondary to report its level", || {
         let federation = primary.client().read("/v1/carrack/federation")?;
         let mut members = federation["Datacenters"].as_array().into_iter().flatten();
-        wait::holds(members.all(|member| member["FeatureLevel"] == 6), || federation.to_string())
+        let have_all_reported = members.all(|member| member["FeatureLevel"] == FeatureLevel::SUPPORTED.0);
+        wait::holds(have_all_reported, || federation.to_string())
     });
     primary.wait_until_caught_up();
 }

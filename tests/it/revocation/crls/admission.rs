@@ -1,4 +1,5 @@
-//! The feature level and the permissions that CRLs need, and the changes that are refused while subscribers exist.
+//! CRLs of an old data directory, the permissions that CRLs need, and the changes that are refused while subscribers
+//! exist.
 
 use std::{fs, thread};
 
@@ -16,7 +17,7 @@ use serde_json::json;
 use super::{Leaf, REVOKED, VALID, Verifier, assert_contains, temporary_directory, write};
 
 #[test]
-fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries_after_the_upgrade() {
+fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries() {
     let scratch = temporary_directory();
     let mut server = Server::new("a", scratch.path());
     let home = scratch.path().join("a");
@@ -27,13 +28,8 @@ fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries_after_
 
     let [before, after, unrevoked] = ["before", "after", "kept"].map(|service| Leaf::issue(&server, &token, service));
     server.carrack(&token, &["leaf", "revoke", &before.serial]).expect_output();
-    expect_failure(&server.carrack(&token, &["ca", "crl"]), "upgrade finish");
 
-    // The server must first announce the feature level that its new binary supports.
-    wait::until("the upgrade to finish", || {
-        server.carrack(&token, &["upgrade", "finish"]).output_or_reason()?;
-        server.carrack(&token, &["ca", "crl"]).output_or_reason()
-    });
+    wait::until("a complete set of CRLs", || server.carrack(&token, &["ca", "crl"]).output_or_reason());
     let verifier = Verifier::download(&server, &token, scratch.path());
     verifier.assert(&before, REVOKED);
     verifier.assert(&after, VALID);

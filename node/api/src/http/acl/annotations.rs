@@ -4,7 +4,6 @@ use carrack_authority::{
     Command,
     access::acl::annotations::{AnnotatedObject, Annotations},
     id::Revision,
-    levels::ANNOTATIONS,
     spiffe::DEFAULT_NAMESPACE,
 };
 use carrack_raft::ProposalResult;
@@ -12,7 +11,7 @@ use carrack_server::service::acl::written_form::DEFAULT_PARTITION;
 
 use crate::http::{error::HttpError, request::context::RequestContext};
 
-/// Writes an ACL object. Its annotations are dropped below the feature level that stores them.
+/// Writes an ACL object with its annotations.
 pub(crate) async fn propose(
     request: &RequestContext,
     expected: Revision,
@@ -25,7 +24,7 @@ pub(crate) async fn propose(
     let applied = request.api_state.context.replica.state();
     let is_annotated = object.annotations != Annotations::default()
         || applied.state.access().acl().annotations(&object.object.id()).is_some();
-    if !is_annotated || !applied.state.cluster().supports(ANNOTATIONS) {
+    if !is_annotated {
         return request.propose(object.object.into_command(expected)).await;
     }
 

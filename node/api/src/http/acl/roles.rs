@@ -8,7 +8,6 @@ use carrack_authority::{
         namespace::split,
     },
     id::Revision,
-    levels::ROLES,
     text::{redacted::Redacted, stable_text::ACL_NOT_FOUND},
 };
 use carrack_client::acl::{RoleEntry, RoleRequest};
@@ -78,7 +77,6 @@ pub(crate) async fn create(request: RequestContext, body: RoleRequest) -> Reply<
     }
 
     let view = request.committed_view().await?;
-    view.state().cluster().require(ROLES)?;
     let namespace = draft.namespace.clone().map_or_else(|| request.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     view.state().cluster().require_primary("a role")?;
@@ -128,10 +126,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
         find_role(&view, role, true)?;
     }
 
-    // Roles cannot exist below this feature level, so there is nothing to delete.
-    if view.state().cluster().supports(ROLES) {
-        request.propose(Command::DeleteRole { role }).await?;
-    }
+    request.propose(Command::DeleteRole { role }).await?;
     request.respond_true()
 }
 

@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, State,
     access::acl::{Token, annotations::AclObjectId, secrets::TokenSecretKey, token::secret_digest},
-    levels::ANNOTATIONS,
 };
 use carrack_base::keys::token_secrets::{KEY_BYTES, TokenCipherError};
 use carrack_client::acl::TokenSecretsSetting;
@@ -33,7 +32,6 @@ pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSet
     let view = request.committed_view().await?;
     let current = view.state().access().acl().secret_key();
     if is_readable != current.is_some() {
-        view.state().cluster().require(ANNOTATIONS)?;
         let key = is_readable.then(|| generate_key(&request, view.state())).transpose()?;
         let expected = current.map(|key| key.modified).unwrap_or_default();
         request.propose(Command::SetTokenSecretKey { expected, key }).await?;

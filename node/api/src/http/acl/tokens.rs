@@ -14,7 +14,6 @@ use carrack_authority::{
         people::PersonCommand,
     },
     id::Revision,
-    levels::{PERMISSIONS, TOKEN_CREATORS},
     spiffe::DEFAULT_NAMESPACE,
     text::stable_text::ACL_NOT_FOUND,
     time::Timestamp,
@@ -206,9 +205,6 @@ pub(crate) async fn update(request: RequestContext, body: TokenRequest) -> Reply
     if !former.is_local {
         view.state().cluster().require_primary(GLOBAL_TOKEN)?;
     }
-    if former.is_anonymous() {
-        view.state().cluster().require(PERMISSIONS)?;
-    }
     super::expected_hash::check(&request, &token_entry(former, view.state()).hash)?;
 
     let expected = former.modified;
@@ -224,7 +220,6 @@ pub(crate) async fn update(request: RequestContext, body: TokenRequest) -> Reply
 /// `PUT /v1/carrack/acl/token/<accessor>/take-over`
 pub(crate) async fn take_over(request: RequestContext, _: EmptyRequest) -> Reply<TokenEntry> {
     let view = request.committed_view().await?;
-    view.state().cluster().require(TOKEN_CREATORS)?;
     let token = find_token(&view, accessor(&request)?, request.now(), true)?;
     if token.is_anonymous() {
         return Err(HttpError::BadRequest("the anonymous token cannot belong to a person".into()));

@@ -100,14 +100,7 @@ fn lacks_leader(response: &ForwardedResponse) -> bool {
 
 /// Returns whether trying another server is pointless, or would add to an overload.
 fn is_final(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::Unimplemented
-            | Code::ResourceExhausted
-            | Code::InvalidArgument
-            | Code::OutOfRange
-            | Code::DeadlineExceeded
-    )
+    matches!(status.code(), Code::ResourceExhausted | Code::InvalidArgument | Code::OutOfRange | Code::DeadlineExceeded)
 }
 
 async fn call(channel: Channel, request: ForwardedRequest, duration: Duration) -> Result<CallResponse, Status> {
@@ -134,11 +127,6 @@ fn no_server_error(state_cache: &StateCache) -> HttpError {
 
 fn map_status(status: &Status, is_write: bool) -> HttpError {
     match status.code() {
-        Code::Unimplemented => HttpError::NotOffered(
-            "the servers of this agent run an older release that does not accept forwarded requests; send the \
-             request directly to a server"
-                .into(),
-        ),
         Code::ResourceExhausted => HttpError::RateLimited { retry_after: RETRY_AFTER },
         Code::InvalidArgument | Code::OutOfRange => HttpError::BadRequest(status.message().into()),
         _ if is_write => HttpError::OutcomeUnknown(failure_reason(status)),

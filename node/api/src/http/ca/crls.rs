@@ -6,7 +6,6 @@ use std::time::Duration;
 use carrack_authority::{
     Command, WatchKey,
     id::Revision,
-    levels::CRLS,
     plan::crl::gap,
     revocation::crl::{
         Crl, CrlCommand,
@@ -43,7 +42,6 @@ const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// `GET /v1/carrack/crl`
 pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
     let (mut view, _) = request.watched(WatchKey::Crls).await?;
-    view.state().cluster().require(CRLS)?;
     check_not_on_hold(&request.api_state.context, view.state())?;
 
     let deadline = Instant::now() + COMPLETION_WAIT;
@@ -66,7 +64,6 @@ pub(crate) async fn changes(request: RequestContext) -> Reply<CrlChanges> {
     let changes = request.read(WatchKey::Crls, |view| {
         let state = view.state();
         let trusted = view.state().revocation().trusted_signers(view.state().cluster(), view.state().roots());
-        state.cluster().require(CRLS)?;
         check_not_on_hold(&request.api_state.context, state)?;
 
         // A later index comes from log entries that a restore has lost.

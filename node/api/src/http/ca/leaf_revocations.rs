@@ -35,8 +35,6 @@ use crate::http::{
 
 /// How long the revocation of a secondary's own leaf waits for the primary.
 const FORWARD_WAIT: Duration = Duration::from_secs(3);
-/// The responses of a primary that runs an older release, or is below the feature level.
-const UNSUPPORTED: [StatusCode; 3] = [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED, StatusCode::CONFLICT];
 
 /// `PUT /v1/carrack/revocation`: revokes a leaf in all datacenters.
 pub(crate) async fn revoke(request: RequestContext, body: LeafRevocationRequest) -> Reply<bool> {
@@ -51,7 +49,7 @@ pub(crate) async fn revoke(request: RequestContext, body: LeafRevocationRequest)
     if let CommittedRevocation::InSecondary { not_after } = committed
         && !is_from_primary(&request)
     {
-        // The leader forwards the revocation in any case. This also reaches an older primary, and its audit log.
+        // The leader forwards the revocation in any case. This request also reaches the primary's audit log.
         let body = json!({ "SerialNumber": serial_number, "NotAfter": not_after.to_string(), "Reason": reason });
         let sent = timeout(FORWARD_WAIT, send_to_primary(&request, &view, body.to_string().into())).await;
         if !sent.is_ok_and(|sent| sent.is_ok_and(|response| response.status().is_success())) {
@@ -103,8 +101,8 @@ pub(crate) async fn revoke_all(request: RequestContext, body: BulkRevocationRequ
     }
 
     let response = match send_to_primary(&request, &view, request.body.clone()).await {
-        // The primary cannot search other datacenters yet, so the client must revoke each leaf itself.
-        Ok(response) if UNSUPPORTED.contains(&response.status()) => return Ok(response.into()),
+        // The client must learn that the primary has refused, for example at the reserve of the revocation table.
+        Ok(response) if response.status() == StatusCode::CONFLICT => return Ok(response.into()),
         Ok(response) => read_response(response).await,
         Err(error) => Err(error.to_string()),
     };

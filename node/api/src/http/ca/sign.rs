@@ -36,7 +36,7 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
 
     let view = request.local_view()?;
     // Without a slot, the public key already distinguishes the hosts.
-    let slot_on_host = body.slot.as_deref().zip(Host::parse(view.state(), body.host.as_ref())?);
+    let slot_on_host = body.slot.as_deref().zip(body.host.as_ref().map(Host::parse).transpose()?);
     let slot = match &slot_on_host {
         Some((requested, host)) => Some(host.slot(requested)),
         None => body.slot.clone(),

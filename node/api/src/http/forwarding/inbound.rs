@@ -30,7 +30,7 @@ pub(crate) enum Forwarder {
     Server(ServerId),
 }
 
-/// Returns the ID and the client's address of a forwarded request. An older release sends neither.
+/// Returns the ID and the client's address of a forwarded request.
 fn source(api_state: &ApiState, request: &ForwardedRequest, forwarder: Forwarder) -> RequestSource {
     let header = |header_name| {
         request.headers.iter().find(|(name, _)| *name == header_name).and_then(|(_, value)| value.to_str().ok())

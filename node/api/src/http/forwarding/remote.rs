@@ -9,7 +9,7 @@ use axum::{
     http::{Method, StatusCode},
     response::Response,
 };
-use carrack_authority::{State, access::acl::token::secret_digest, federation::Table, text::redacted::Redacted};
+use carrack_authority::{State, access::acl::token::secret_digest, federation::Table};
 use carrack_base::{json_body, log};
 use carrack_server::{issuance::service::TOKEN_IS_STALE, service::acl::tokens::TokenDraft};
 
@@ -101,22 +101,13 @@ async fn read_as_server(
         .check(token.accessor, &state.access().authorizer_in(state.cluster(), token, datacenter))?;
 
     let is_for_primary = |name: &&str| *name == datacenter || route.server_read == ServerRead::ByPrimary;
-    let response = match state.cluster().primary().map(|primary| primary.as_str()).filter(is_for_primary) {
+    match state.cluster().primary().map(|primary| primary.as_str()).filter(is_for_primary) {
         // The primary trusts no secondary, so it checks the token itself.
-        Some(primary) => request.forward_via(api_state, route, parameters, primary, datacenter).await?,
+        Some(primary) => request.forward_via(api_state, route, parameters, primary, datacenter).await,
         None => {
             let mut parameters = parameters.clone();
             parameters.secret = Some(PresentedSecret::Server);
-            request.forward_to(api_state, route, &parameters, datacenter).await?
+            request.forward_to(api_state, route, &parameters, datacenter).await
         }
-    };
-
-    if response.status() == StatusCode::NOT_FOUND {
-        return Err(HttpError::Unavailable(format!(
-            "cannot query datacenter {} without sending it your token, because a server on the way runs an older \
-             release; upgrade it, or connect to that datacenter directly",
-            Redacted::new(datacenter)
-        )));
     }
-    Ok(response)
 }

@@ -215,7 +215,6 @@ async fn decode_response(response: Response) -> Result<Diagnosis, RemoteError> {
 
     match head.status {
         StatusCode::OK => serde_json::from_slice(&body).map_err(|_| invalid()),
-        StatusCode::NOT_FOUND => Err(RemoteError::Unchecked("it runs an older release".into())),
         status => {
             let message = bounded_text(String::from_utf8_lossy(&body).trim());
             Err(RemoteError::Unchecked(format!("it responded with status {}: {message}", status.as_u16())))

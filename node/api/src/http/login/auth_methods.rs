@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, State, WatchKey,
     access::{acl::annotations::AclObject, login::AuthMethod},
-    levels::LOGINS,
     spiffe::DEFAULT_NAMESPACE,
     text::stable_text::ACL_NOT_FOUND,
 };
@@ -79,7 +78,6 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
 
 async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntry> {
     let view = request.committed_view().await?;
-    view.state().cluster().require(LOGINS)?;
     let form = draft.form.clone();
     let (method, warning) = draft.into_method(&request.api_state.context.login, view.state()).await?;
 

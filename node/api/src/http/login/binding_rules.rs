@@ -4,7 +4,6 @@ use carrack_authority::{
     Command, State, WatchKey,
     access::{acl::annotations::AclObject, login::BindingRule},
     id::Revision,
-    levels::LOGINS,
     text::stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{BindingRuleRequest, RuleEntry};
@@ -84,7 +83,6 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
 
 async fn write(request: &RequestContext, expected: Revision, id: Uuid, draft: RuleDraft) -> Reply<RuleEntry> {
     let view = request.committed_view().await?;
-    view.state().cluster().require(LOGINS)?;
     if let Some(name) = &draft.method {
         unix::ensure_built_in(request, view.state(), name).await?;
     }

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply, vault};
 
-/// Refusing the header would break the clients of released versions, which ignore it.
+/// Refusing the header would break the clients that send it, and that accept an unwrapped response.
 const UNWRAPPED_WARNING: &str = "X-Vault-Wrap-TTL is ignored, because carrack does not support response wrapping; this \
     response contains the token itself, so handle it as a secret";
 

@@ -1,6 +1,6 @@
 //! `/v1/carrack/audit`: reads the audit log of any server in the datacenter. It needs no quorum.
 
-use carrack_authority::{levels::AUDIT_ACTORS, text::redacted::Redacted};
+use carrack_authority::text::redacted::Redacted;
 use carrack_client::audit::{AuditPage, AuditServers};
 use carrack_server::audit::{
     query::{self, Cursor, Filter, Page, Query},
@@ -13,8 +13,7 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 pub(crate) async fn servers(request: RequestContext) -> Reply<AuditServers> {
     let view = request.local_view()?;
     let servers = view.state().cluster().members().map(|member| member.name.to_string()).collect();
-    let node_ids =
-        Some(view.state().cluster().members().map(|member| (member.name.to_string(), member.node.0)).collect());
+    let node_ids = view.state().cluster().members().map(|member| (member.name.to_string(), member.node.0)).collect();
     let datacenter = request.api_state.context.identity.datacenter.to_string();
     request.json(&AuditServers { datacenter, servers, node_ids })
 }
@@ -50,12 +49,6 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AuditPage> {
             "this datacenter has no server `{name}`; `GET /v1/carrack/audit` lists its servers"
         ))
     })?;
-
-    // Below that level, no server has an archive, and an older one would reject its name.
-    if log == LogName::Archive && !request.local_view()?.state().cluster().supports(AUDIT_ACTORS) {
-        let empty = AuditPage { lines: Vec::new(), cursor: cursor.to_string(), has_more: false };
-        return request.json(&empty);
-    }
 
     let page = query::read(&request.api_state.context, &server, Query { log, cursor, filter, newest }).await;
     let Page { lines, cursor, has_more } = page.map_err(|reason| {

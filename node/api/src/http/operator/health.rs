@@ -54,7 +54,7 @@ pub(crate) async fn live(_call: RequestContext) -> Reply<Text> {
 }
 
 /// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates. With `?api`, it ignores the
-/// conditions that all servers share. Older releases ignore that parameter, so a probe can use it with any of them.
+/// conditions that all servers share.
 pub(crate) async fn ready(request: RequestContext) -> Reply<Text> {
     let context = &request.api_state.context;
     let applied = request.api_state.context.replica.state();

@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, State,
     federation::Table,
-    levels::PAUSED_PROMOTION,
     recovery::{command::RecoveryCommand, history::EpochCause, takeover::LostServers},
     spiffe::Name,
 };
@@ -48,9 +47,6 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     check_token_staleness(&request, &view)?;
 
     let requests_pause = parse_pause_before(body.pause_before.as_deref())?;
-    if requests_pause {
-        state.cluster().require(PAUSED_PROMOTION)?;
-    }
 
     if let Some(response) = promoted(&request, state) {
         let Some(signed) = body.certificate.filter(|_| !is_plan) else { return request.json(&response) };
@@ -82,7 +78,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
         let warnings = if paused || root_key.is_some() {
             Warnings::default()
         } else {
-            plan_warnings(state, &primary.name, &root.material)
+            plan_warnings(&primary.name, &root.material)
         };
 
         let plan = PromotionResponse {
@@ -98,7 +94,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
             rotation: None,
             reattach: others.map(|other| other.name.to_string()).collect(),
             paused,
-            lost: losses::of_lost_primary(state),
+            lost: losses::of_lost_primary(),
             epoch: None,
             succession_key_sha256: succession_key_digest(state),
             certified_until: None,

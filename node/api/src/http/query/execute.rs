@@ -12,7 +12,7 @@ use carrack_client::{
     catalog::{HealthEntry, QueryResult},
     omission::Omission,
 };
-use carrack_server::service::catalog::{Lookup, entries::node_id, queries};
+use carrack_server::service::catalog::{Lookup, queries};
 
 use super::failover::{self, FailoverError};
 use crate::http::{
@@ -103,9 +103,7 @@ impl<'a> Execution<'a> {
             match list.healthy_entries(&self.target, &self.filter, datacenter) {
                 Ok(entries) if entries.is_empty() && !have_all_responded => {}
                 Ok(entries) => {
-                    let mut entries = self.sample(entries, |_| false);
-                    self.add_missing_node_ids(&mut entries, datacenter);
-
+                    let entries = self.sample(entries, |_| false);
                     let result = self.result(entries, datacenter, failovers);
                     let omission = is_filtered.then_some(Omission::Other);
                     return Ok(read.respond(&result, &view.catalog_reader()?)?.with_omissions(omission));
@@ -115,13 +113,6 @@ impl<'a> Execution<'a> {
         }
 
         Err(failover::combine_failures(&failures))
-    }
-
-    /// Servers of release 0.5.0 send empty node IDs.
-    fn add_missing_node_ids(&self, entries: &mut [HealthEntry], datacenter: &Name) {
-        for entry in entries.iter_mut().filter(|entry| entry.node.id.is_empty()) {
-            entry.node.id = node_id(&self.request.server_identity().trust_domain, datacenter, &entry.node.node);
-        }
     }
 
     /// Returns up to `limit` instances in random order, so that clients that use the first one spread their load.

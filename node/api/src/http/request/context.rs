@@ -474,8 +474,6 @@ impl RequestContext {
             return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });
         }
 
-        // The state machine makes this check only from feature level 4.
-        view.state().access().check_default_roles(&command)?;
         if view.token().is_ok_and(|token| !view.state().is_operator(token)) {
             view.state().check_reserve(&command)?;
         }

@@ -67,7 +67,7 @@ struct Config {
 
 impl JwtMethod {
     /// Removes the empty settings for browser-based logins that Consul's Go client sends. They must not be stored,
-    /// because [`Self::read`] rejects them, also on servers that run an earlier release.
+    /// because [`Self::read`] rejects them.
     pub fn remove_empty_browser_settings(config: &mut Value) {
         let Value::Object(fields) = config else { return };
 

@@ -47,7 +47,7 @@ impl Oidc {
     ) -> Result<String, OidcError> {
         let mut url = self.connect(method, settings).await?.metadata.url(Endpoint::Authorization)?;
 
-        url.query_pairs_mut().extend_pairs(settings.request_parameters(Some(&flow.verifier))).extend_pairs([
+        url.query_pairs_mut().extend_pairs(settings.request_parameters(&flow.verifier)).extend_pairs([
             ("response_type", "code"),
             ("client_id", &settings.client_id),
             ("redirect_uri", &flow.redirect_uri),

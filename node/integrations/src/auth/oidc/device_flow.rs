@@ -29,7 +29,7 @@ pub struct DeviceAuthorization {
     /// The credential for polling. The caller must encrypt it.
     pub device_code: String,
     /// The PKCE verifier for the polls. The caller must encrypt it.
-    pub verifier: Option<String>,
+    pub verifier: String,
     /// The code that the person enters at `verification_uri`.
     pub user_code: String,
     pub verification_uri: String,
@@ -53,16 +53,15 @@ impl Oidc {
         &self,
         method: &Name,
         settings: &Settings,
-        uses_pkce: bool,
     ) -> Result<DeviceAuthorization, OidcError> {
         check_enabled(settings)?;
         let connection = self.connect(method, settings).await?;
         connection.check_device_endpoint()?;
 
         // RFC 8628 has no PKCE, but Keycloak can require it. Other providers ignore unknown parameters.
-        let verifier = uses_pkce.then(|| self.random_text());
-        let response = connection.request_device_code(verifier.as_deref()).await?;
-        Ok(DeviceAuthorization { verifier, ..DeviceAuthorization::parse(&response, &connection.metadata)? })
+        let verifier = self.random_text();
+        let response = connection.request_device_code(&verifier).await?;
+        Ok(DeviceAuthorization::parse(&response, &connection.metadata, verifier)?)
     }
 
     /// Queries the provider once for the person's approval. `now` is called after the provider has responded.
@@ -71,14 +70,13 @@ impl Oidc {
         method: &Name,
         settings: &Settings,
         device_code: &str,
-        verifier: Option<&str>,
+        verifier: &str,
         now: impl FnOnce() -> Timestamp,
     ) -> Result<DevicePoll, OidcError> {
         check_enabled(settings)?;
         let connection = self.connect(method, settings).await?;
 
-        let mut grant = vec![("grant_type", DEVICE_GRANT), ("device_code", device_code)];
-        grant.extend(verifier.map(|verifier| ("code_verifier", verifier)));
+        let grant = [("grant_type", DEVICE_GRANT), ("device_code", device_code), ("code_verifier", verifier)];
 
         match connection.request_tokens(&grant).await {
             // The device code is spent.
@@ -108,7 +106,7 @@ impl Connection<'_> {
 
     /// Sends the credentials in the form if the provider offers that, because some providers ignore the header at this
     /// endpoint. Others accept only the client's registered method, so a refusal is retried with the header.
-    async fn request_device_code(&self, verifier: Option<&str>) -> Result<Value, ProviderError> {
+    async fn request_device_code(&self, verifier: &str) -> Result<Value, ProviderError> {
         let parameters = self.settings.request_parameters(verifier);
         let parameters: Vec<_> = parameters.iter().map(|(name, value)| (*name, value.as_str())).collect();
 
@@ -124,7 +122,11 @@ impl Connection<'_> {
 }
 
 impl DeviceAuthorization {
-    pub(super) fn parse(response: &Value, metadata: &ProviderMetadata) -> Result<Self, ProviderError> {
+    pub(super) fn parse(
+        response: &Value,
+        metadata: &ProviderMetadata,
+        verifier: String,
+    ) -> Result<Self, ProviderError> {
         let invalid = |field| ProviderError::Field { endpoint: ENDPOINT, field };
 
         let device_code = required_text(ENDPOINT, response, "device_code")?;
@@ -138,7 +140,7 @@ impl DeviceAuthorization {
 
         Ok(Self {
             device_code: device_code.into(),
-            verifier: None,
+            verifier,
             user_code: printable_text(&response["user_code"]).ok_or_else(|| invalid("user_code"))?.into(),
             verification_uri: uri.into(),
             interval: positive_seconds(&response["interval"]).unwrap_or(DEFAULT_INTERVAL).min(INTERVAL_MAX),

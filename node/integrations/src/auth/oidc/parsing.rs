@@ -19,7 +19,7 @@ pub fn endpoint_urls(issuer: &str, document: &Value) -> [Result<String, Provider
 /// Parses a response of the device authorization endpoint.
 pub fn device_authorization(issuer: &str, response: &ProviderResponse) -> Result<DeviceAuthorization, ProviderError> {
     let object = parse_object(Endpoint::DeviceAuthorization, response)?;
-    DeviceAuthorization::parse(&object, &ProviderMetadata::new(issuer, &Value::Null))
+    DeviceAuthorization::parse(&object, &ProviderMetadata::new(issuer, &Value::Null), String::new())
 }
 
 /// Validates the claims of an ID token, and completes them from a UserInfo response.

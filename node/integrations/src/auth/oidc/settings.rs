@@ -127,12 +127,6 @@ impl SettingsDraft {
         Ok(draft)
     }
 
-    /// Returns whether a server of release 0.5.0 could not use these settings. It rejects even an empty unknown field.
-    pub fn has_later_options(&self) -> bool {
-        let is_later = |name: &String| json_body::is_name(name, PROMPT) || json_body::is_name(name, MAX_AGE);
-        self.settings.written.keys().any(is_later) || split_discovery_url(&self.settings.provider.url).1.is_some()
-    }
-
     fn parse(mut written: Map<String, Value>) -> Result<Self, ConfigError> {
         let config: Config = json_body::from_value("Config", without_jwt_settings(&written)?)?;
         if !is_unset(&config.client_assertion) {
@@ -276,7 +270,7 @@ impl Settings {
     }
 
     /// Returns the parameters that start a sign-in in both flows.
-    pub(super) fn request_parameters(&self, pkce_verifier: Option<&str>) -> Vec<(&'static str, String)> {
+    pub(super) fn request_parameters(&self, pkce_verifier: &str) -> Vec<(&'static str, String)> {
         let mut scopes = vec!["openid"];
         scopes.extend(self.extra_scopes().map(String::as_str));
 
@@ -288,7 +282,7 @@ impl Settings {
         }
 
         parameters.extend(self.max_age.map(|age| ("max_age", age.as_secs().to_string())));
-        parameters.extend(pkce_verifier.into_iter().flat_map(challenge_parameters));
+        parameters.extend(challenge_parameters(pkce_verifier));
         parameters
     }
 

@@ -60,7 +60,7 @@ pub(super) fn select(
     for name in record.names.iter().filter(is_added) {
         match constraints.check_name(name) {
             Ok(()) => names.extend([name.clone()]),
-            // An older release or a rollback can leave a registered name that violates the root's name constraints.
+            // A stored state or a rollback can have a registered name that violates the root's name constraints.
             // Refusing the leaf would cut the service off from the mesh.
             Err(violation) => {
                 log::warn!(service = %record.service, %violation, "omitted a service's registered name from its certificate, \

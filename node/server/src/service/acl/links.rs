@@ -153,8 +153,8 @@ pub fn role_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<
     role.filter(|role| role.of_namespace.is_none()).map(|role| &**role)
 }
 
-/// Returns the only item, or `None` if there are several. Consul matches names case-insensitively, but older carrack
-/// releases allowed names that differ only in case, and an ambiguous name matches none of them.
+/// Returns the only item, or `None` if there are several. Consul matches names case-insensitively, but a stored state
+/// can have names that differ only in case, and an ambiguous name matches none of them.
 fn single_match<T>(mut similar: impl Iterator<Item = T>) -> Option<T> {
     similar.next().filter(|_| similar.next().is_none())
 }

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use carrack_authority::{
     Command, State,
     id::Revision,
-    levels::PROVIDER_CREDENTIALS,
     roots::{
         external_ca::{ExternalProvider, ProviderWrite},
         root::Root,
@@ -177,10 +176,6 @@ pub fn provider_command(
     expected: Revision,
     provider: Box<ExternalProvider>,
 ) -> Result<Command, ServiceError> {
-    if !state.cluster().supports(PROVIDER_CREDENTIALS) {
-        return Ok(Command::PutExternalProvider { expected, provider });
-    }
-
     let providers = session.server().providers.external();
     let settings = providers.settings(&provider).map_err(|error| ServiceError::Unavailable(format_chain(&error)))?;
 

@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, State,
     id::KeyId,
-    levels::TAKEOVER_REPAIRS,
     recovery::takeover::RootKeyLocation,
     roots::root::{Root, SealedKey},
 };
@@ -86,7 +85,6 @@ pub async fn restore_key(session: &dyn Session, key: &SuppliedKey) -> Result<(),
     let root = state.roots().mesh().find(&id);
     let root = root.ok_or_else(|| ServiceError::NotFound(format!("root {id} is not in the trust bundle")))?;
     if root.material.is_key_lost() {
-        state.cluster().require(TAKEOVER_REPAIRS)?;
         commit(session, commands(session, state, root, key.source()).await?).await?;
     }
     Ok(())

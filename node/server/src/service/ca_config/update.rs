@@ -2,9 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use carrack_authority::{
-    State, key::KeyKind, levels::LEAF_LIFETIMES, roots::ca_config::CaConfig, time::format_go_duration,
-};
+use carrack_authority::{State, key::KeyKind, roots::ca_config::CaConfig, time::format_go_duration};
 use carrack_base::{config::rate, json_body::Object};
 use carrack_client::{
     ca::CaConfigRequest,
@@ -198,7 +196,6 @@ impl CaConfigUpdate {
             let text = "DefaultLeafTTL cannot change together with the root; send two separate requests";
             return Err(ServiceError::Invalid(text.into()));
         }
-        state.cluster().require(LEAF_LIFETIMES)?;
         ttl.map_or(Ok(()), |ttl| self.config.check_shorter_ttl("DefaultLeafTTL", ttl))?;
         Ok(Some(ttl))
     }

@@ -4,7 +4,6 @@
 use carrack_authority::{
     Command, State,
     id::KeyId,
-    levels::EXPOSURE,
     plan::compromise::respond_to_datacenter,
     revocation::exposure::{Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RootWarning},
     roots::root::{Root, RootPhase},
@@ -57,7 +56,7 @@ pub fn trusted_removed_datacenters(state: &State) -> impl Iterator<Item = Remove
 pub fn problems(state: &State) -> Vec<Problem> {
     let bundle = state.roots().mesh().bundle();
     let roots_with = |warning| bundle.iter().filter(move |root| state.has_root_warning(root, warning));
-    let unknown = roots_with(RootWarning::UnknownCrossSignatures).map(|root| unknown_cross_signatures(state, root));
+    let unknown = roots_with(RootWarning::UnknownCrossSignatures).map(|root| unknown_cross_signatures(root));
     let replaced = roots_with(RootWarning::ReplacedCompanyRoot).filter(|root| root.phase == RootPhase::Active).map(|root| {
         format!(
             "a compromise response replaced the company-signed root with the self-signed root {0}, so verifiers that \
@@ -79,19 +78,14 @@ pub fn problems(state: &State) -> Vec<Problem> {
         .collect()
 }
 
-fn needs_upgrade(state: &State) -> &'static str {
-    if state.cluster().supports(EXPOSURE) { "" } else { " (after `carrack upgrade finish`)" }
-}
-
-fn unknown_cross_signatures(state: &State, root: &Root) -> String {
+fn unknown_cross_signatures(root: &Root) -> String {
     let id = root.material.id;
     let rotate = if root.phase == RootPhase::Retired { "" } else { "`carrack ca rotate` and then " };
     format!(
         "root {id} may have cross-signed a root that was revoked later, and verifiers would then still accept the \
          revoked root; the records of that time are incomplete. To be safe, run {rotate}`carrack ca revoke --root \
          {id}`. If no root, issuer or server was revoked because of a compromise, run `carrack ca dismiss --root \
-         {id}`{}",
-        needs_upgrade(state)
+         {id}`"
     )
 }
 
@@ -105,9 +99,8 @@ fn removed_datacenter_trusted(state: &State, removed: &RemovedDatacenter) -> Str
     format!(
         "the removed datacenter `{name}` can sign trusted certificates until {}{issuers}. If its keys may be \
          compromised, run `carrack ca revoke --datacenter {name}`, which rotates the root. If they are destroyed, run \
-         `carrack ca dismiss --datacenter {name}`{}",
-        removed.until.floor_to_second(),
-        needs_upgrade(state)
+         `carrack ca dismiss --datacenter {name}`",
+        removed.until.floor_to_second()
     )
 }
 
@@ -227,11 +220,10 @@ pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
 
     let location =
         state.cluster().primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
-    let envoy = if state.cluster().supports(EXPOSURE) { "" } else { ", as does Envoy in TCP mode" };
     Some(format!(
         "an issuer under root {id} is revoked. While that root is in the trust bundle, verifiers that neither \
          enforce CRLs nor query carrack still accept the issuer's certificates, and `authorize` denies every request \
-         without ClientCert{envoy}. {steps}{location}"
+         without ClientCert. {steps}{location}"
     ))
 }
 

@@ -3,7 +3,6 @@
 use carrack_authority::{
     State,
     id::NodeId,
-    levels::{CREDENTIAL_HOLDERS, PROVIDER_CREDENTIALS},
     revocation::compromise::ExposedProvider,
     roots::{external_ca::CredentialHolder, root::RootPhase},
     spiffe::Name,
@@ -74,7 +73,7 @@ fn describe(state: &State, exposed: &ExposedProvider) -> String {
         exposed.provider.location,
         roots.join(", "),
         remaining_steps(state, exposed).join("; "),
-        dismissals(state, exposed).join(". "),
+        dismissals(exposed).join(". "),
     )
 }
 
@@ -116,7 +115,7 @@ fn describe_holder(state: &State, holder: &CredentialHolder) -> String {
 }
 
 /// Describes the situations in which a dismissal is the right response.
-fn dismissals(state: &State, exposed: &ExposedProvider) -> Vec<String> {
+fn dismissals(exposed: &ExposedProvider) -> Vec<String> {
     let has = |is_kind: fn(&CredentialHolder) -> bool| exposed.holders.iter().any(is_kind);
     let has_removed = has(|holder| matches!(holder, CredentialHolder::RemovedDatacenter(..)));
     let has_revoked =
@@ -139,11 +138,9 @@ fn dismissals(state: &State, exposed: &ExposedProvider) -> Vec<String> {
 
     let never_primary =
         if has_removed || has_revoked { ", or if none of these servers ever belonged to a primary" } else { "" };
-    let needs_upgrade = !exposed.holders.is_empty() && !state.cluster().supports(CREDENTIAL_HOLDERS);
-    let upgrade = if needs_upgrade { " (after `carrack upgrade finish`)" } else { "" };
     sentences.push(format!(
         "carrack cannot detect every replacement of credentials; if you have completed these steps{never_primary}, run \
-         `carrack ca dismiss --provider-credentials`{upgrade}"
+         `carrack ca dismiss --provider-credentials`"
     ));
     sentences
 }
@@ -151,9 +148,6 @@ fn dismissals(state: &State, exposed: &ExposedProvider) -> Vec<String> {
 fn remaining_steps(state: &State, exposed: &ExposedProvider) -> Vec<&'static str> {
     let mut steps = Vec::new();
 
-    if !state.cluster().supports(PROVIDER_CREDENTIALS) {
-        steps.push("run `carrack upgrade finish`, so that carrack can record the next steps");
-    }
     if exposed.servers.iter().any(|node| state.cluster().member(*node).is_some()) {
         steps.push("wait until the server is removed");
     }

@@ -229,7 +229,7 @@ impl<'a> Holder<'a> {
                 ("not_reported", format!("the report of {holder} is incomplete, because many of its pairs fail"))
             }
             Ok(report) if report.proxies.is_empty() => {
-                let reason = "it uses Envoy, its own TLS, or a proxy or agent before 0.6.0, or it does not run there";
+                let reason = "it uses Envoy or its own TLS, or it does not run there";
                 ("not_reported", format!("{holder} does not report its state; {reason}"))
             }
             Ok(_) => return false,

@@ -164,7 +164,6 @@ impl Planner<'_> {
         }
 
         DEFAULTS.iter().try_for_each(|field| self.convert_links(&mut object["ACLs"], field))?;
-        self.state.require_namespaces().map_err(|rejection| Refusal::Conflict(rejection.to_string()))?;
 
         let draft = NamespaceDraft::new(request(&object)?)?;
         let name = text(&object, "Name").to_ascii_lowercase();

@@ -77,11 +77,6 @@ async fn leaf_ttl_in(session: &dyn Session, secondary: &Name) -> Result<Duration
 
     let status =
         serde_json::from_slice::<MigrationStatus>(&response.body).ok().filter(|_| response.status.is_success());
-    let failed = || {
-        ServiceError::Unavailable(format!(
-            "it responded with HTTP status {}, and may run an older release",
-            response.status.as_u16()
-        ))
-    };
+    let failed = || ServiceError::Unavailable(format!("it responded with HTTP status {}", response.status.as_u16()));
     Ok(Duration::from_secs(status.ok_or_else(failed)?.leaf_ttl_seconds).min(LEAF_TTL_MAX))
 }

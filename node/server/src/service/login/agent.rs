@@ -1,7 +1,7 @@
 //! Lets an agent join with a platform credential. If a binding rule grants the agent a node identity, it receives the
 //! same one-time join token that an operator would otherwise create.
 
-use carrack_authority::{cluster::agent::ProvenNode, levels::SOCKET_WORKLOADS, spiffe::Name};
+use carrack_authority::{cluster::agent::ProvenNode, spiffe::Name};
 use carrack_base::log;
 use carrack_client::acl::LoginRequest;
 use carrack_integrations::auth::{binding_rules::BindingGrant, kubernetes::account::is_object_name};
@@ -50,7 +50,7 @@ pub async fn bound_node(
                 node = node.as_str(),
                 "authorized an agent to join with its platform credential"
             );
-            Ok((node.clone(), proven_node(&name, &proof).filter(|_| view.state().cluster().supports(SOCKET_WORKLOADS))))
+            Ok((node.clone(), proven_node(&name, &proof)))
         }
         [] => Err(ServiceError::PermissionDenied(format!(
             "no binding rule of the auth method `{name}` grants a node name to the agent's token; {}",

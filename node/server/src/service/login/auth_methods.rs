@@ -24,7 +24,6 @@ use super::{
     kubernetes::{self, SettingsDraft},
     oidc::{self, method::OidcDraft},
     quoted,
-    selector_fields::check_level,
     unix::UNIX,
     verifier::Platform,
 };
@@ -104,12 +103,11 @@ fn namespace_rules(list: Vec<NamespaceRuleEntry>) -> Result<Vec<NamespaceRule>, 
 }
 
 /// Rejects namespace rules that refer to variables that the auth method does not provide.
-fn check_namespace_rules(state: &State, method: &AuthMethod) -> Result<(), ServiceError> {
+fn check_namespace_rules(method: &AuthMethod) -> Result<(), ServiceError> {
     let platform = Platform::for_method(method)?;
     method.namespace_rules.iter().try_for_each(|rule| {
         platform.check_selector(&rule.selector)?;
-        platform.check_name("BindNamespace", &rule.namespace)?;
-        check_level(state, &rule.selector, &rule.namespace)
+        platform.check_name("BindNamespace", &rule.namespace)
     })
 }
 
@@ -188,7 +186,7 @@ impl MethodDraft {
             PendingSettings::Oidc(settings) => settings.apply(login, state, &mut method)?,
         }
 
-        check_namespace_rules(state, &method)?;
+        check_namespace_rules(&method)?;
         Ok(method)
     }
 

@@ -15,7 +15,7 @@ use carrack_authority::{
 use carrack_client::acl::{BindingRuleRequest, NODE_TEMPLATE, RuleEntry, SERVICE_TEMPLATE, TemplateVariables};
 use uuid::Uuid;
 
-use super::{LoginContext, oidc::email, quoted, selector_fields::check_level, unix::UNIX, verifier::Platform};
+use super::{LoginContext, oidc::email, quoted, unix::UNIX, verifier::Platform};
 use crate::service::{
     ServiceError,
     acl::{
@@ -176,7 +176,6 @@ impl RuleDraft {
         let platform = Platform::for_method(method)?;
         platform.check_selector(&self.selector)?;
         platform.check_name("BindName", &self.name)?;
-        check_level(state, &self.selector, &self.name)?;
 
         Ok(BindingRule {
             id,

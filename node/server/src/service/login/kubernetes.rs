@@ -5,12 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use carrack_authority::{
-    State,
-    access::login::AuthMethod,
-    levels::{POD_CERTIFICATES, SOCKET_WORKLOADS},
-    spiffe::Name,
-};
+use carrack_authority::{State, access::login::AuthMethod, spiffe::Name};
 use carrack_base::{json_body, jwt::token::UnverifiedToken, log};
 use carrack_client::value::GoDuration;
 use carrack_integrations::auth::{
@@ -205,9 +200,6 @@ impl SettingsDraft {
             return Err(invalid_method(text));
         }
         check_signer(state, &method.name, &settings)?;
-        if !settings.node_agent_accounts.is_empty() {
-            state.cluster().require(SOCKET_WORKLOADS)?;
-        }
 
         let former = state.access().logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
         let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
@@ -266,7 +258,6 @@ fn check_node_agent_accounts(accounts: &[String]) -> Result<(), ServiceError> {
 /// Refuses a second auth method for the same signer and API server, because each would deny the other's pods.
 fn check_signer(state: &State, name: &Name, settings: &Settings) -> Result<(), ServiceError> {
     let Some(signer) = &settings.signer else { return Ok(()) };
-    state.cluster().require(POD_CERTIFICATES)?;
 
     let api_server = |settings: &Settings| settings.host.as_deref().map(base_url);
     for other in state.access().logins().methods().filter(|other| other.kind == KUBERNETES && other.name != *name) {

@@ -10,7 +10,6 @@ use carrack_authority::{
     },
     cluster::agent::Agent,
     issuance::{Grant, RELEASE_BATCH_MAX},
-    levels::RELEASED_LEAVES,
 };
 use uuid::Uuid;
 
@@ -19,10 +18,6 @@ use super::node_pods::{attested_pod, is_node_agent};
 /// Returns the commands that log a leaving agent out. `secrets` are the login tokens that the agent has presented. As
 /// in any logout, knowing a token's secret authorizes its deletion.
 pub fn release_commands(state: &State, agent: &Agent, secrets: &[Uuid], is_cloned: bool) -> Vec<Command> {
-    if !state.cluster().supports(RELEASED_LEAVES) {
-        return Vec::new();
-    }
-
     let acl = state.access().acl();
     let mut logins: BTreeSet<_> =
         secrets.iter().filter_map(|secret| acl.accessor_by_secret(&secret_digest(secret))).collect();

@@ -7,7 +7,6 @@ use carrack_authority::{
     audit::Actor,
     cluster::agent::{Agent, ProvenNode},
     issuance::{Grant, HolderId, Issuance, ServedPod},
-    levels::{RELEASED_LEAVES, SOCKET_WORKLOADS},
 };
 use carrack_integrations::auth::kubernetes::{KUBERNETES, KubernetesError, node_pods::PodKey, settings::Settings};
 use serde_json::{Map, Value};
@@ -65,7 +64,6 @@ fn authorize_agent<'a>(
     agent: &Agent,
     method: &AuthMethod,
 ) -> Result<(Settings, &'a ProvenNode), ServiceError> {
-    state.cluster().require(SOCKET_WORKLOADS)?;
     let name = &method.name;
     let agent_name = &agent.node;
     if method.kind != KUBERNETES {
@@ -104,9 +102,6 @@ pub fn attested_pod(state: &State, token: AccessorId) -> Option<(String, PodKey)
 /// Returns the pod to record with a leaf, if a node's agent has requested the leaf with that pod's login.
 pub fn served_pod(state: &State, issuance: &Issuance) -> Option<ServedPod> {
     let (HolderId::Agent(_), Grant::Token(accessor)) = (&issuance.holder.id, &*issuance.grant) else { return None };
-    if !state.cluster().supports(RELEASED_LEAVES) {
-        return None;
-    }
 
     let (node, PodKey { namespace, name, uid }) = attested_pod(state, *accessor)?;
     let method = state.access().acl().token(*accessor, state.now())?.auth_method.clone()?;

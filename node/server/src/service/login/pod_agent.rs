@@ -4,7 +4,6 @@ use carrack_authority::{
     State,
     access::login::AuthMethod,
     cluster::agent::{Agent, ProvenPod, SIDECAR_META_KEY, pod_agent_name},
-    levels::POD_AGENTS,
     spiffe::Name,
 };
 use carrack_base::{config::InjectConfig, log};
@@ -77,7 +76,6 @@ pub async fn bound_pod(session: &dyn Session, request: &LoginRequest) -> Result<
     let settings = &session.server().settings.inject;
 
     let view = session.committed_view().await?;
-    view.state().cluster().require(POD_AGENTS)?;
     let method = find_method(view.state(), &method_name)?;
     check_method(settings, &method_name)?;
 

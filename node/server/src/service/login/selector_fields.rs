@@ -1,11 +1,10 @@
 //! Validates the variables in selectors and bind names when they are written. A variable is rejected if the auth method
 //! can never provide it.
 
-use carrack_authority::{State, levels::SOCKET_WORKLOADS};
 use carrack_base::expression::{Comparison, Expression};
 use carrack_integrations::auth::binding_rules::variables;
 
-use super::{quoted, unix::SYSTEMD_UNIT, verifier::Platform};
+use super::{quoted, verifier::Platform};
 use crate::service::ServiceError;
 
 impl Platform {
@@ -57,14 +56,4 @@ impl Platform {
             None => Ok(()),
         }
     }
-}
-
-/// Rejects a valid selector and bind name that use a variable which an older server would treat as empty.
-pub(super) fn check_level(state: &State, selector: &str, name: &str) -> Result<(), ServiceError> {
-    let selects_unit = Expression::parse(selector)
-        .is_ok_and(|selector| selector.comparisons().iter().any(|(names, _)| names.join(".") == SYSTEMD_UNIT));
-    if selects_unit || variables(name).is_ok_and(|used| used.contains(&SYSTEMD_UNIT)) {
-        state.cluster().require(SOCKET_WORKLOADS)?;
-    }
-    Ok(())
 }

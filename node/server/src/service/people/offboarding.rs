@@ -9,7 +9,6 @@ use carrack_authority::{
     access::people::{PersonCommand, PersonId},
     federation::Table,
     id::Digest,
-    levels::TOKEN_CREATORS,
     spiffe::Name,
     text::{error_text::counted, redacted::Redacted},
     time::Timestamp,
@@ -41,7 +40,6 @@ pub async fn offboard(session: &dyn Session, request: OffboardingRequest) -> Res
     let view = session.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("a person's access")?;
-    state.cluster().require(TOKEN_CREATORS)?;
 
     let caller = view.accessor.and_then(|accessor| state.access().acl().token(accessor, Timestamp::EPOCH));
     let caller = caller.ok_or_else(|| ServiceError::PermissionDenied("an offboarding needs a token".into()))?;
@@ -116,8 +114,8 @@ fn select_person(
     }
     Err(ServiceError::NotFound(format!(
         "nothing was changed, because no known person has used the name `{name}`; try another name or the provider's \
-         `sub` claim. A person whose last sign-in was before feature level 6 is not known: `carrack audit list --actor \
-         NAME` shows the tokens that they created"
+         `sub` claim. A person whose last sign-in was before carrack recorded creators is not known: `carrack audit \
+         list --actor NAME` shows the tokens that they created"
     )))
 }
 
@@ -185,8 +183,7 @@ enum DatacenterError {
     Local(#[from] ServiceError),
     #[error(transparent)]
     Unreachable(#[from] WanForwardError),
-    /// An older release responds with 404, and a datacenter below feature level 6 with 409.
-    #[error("it needs feature level 6 and must accept your token, but responded with status {status}: {text}")]
+    #[error("it must accept your token, but responded with status {status}: {text}")]
     Refused { status: u16, text: String },
     #[error("its response is invalid: {0}")]
     Malformed(#[from] serde_json::Error),

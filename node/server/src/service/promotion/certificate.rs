@@ -55,7 +55,7 @@ pub async fn store(session: &dyn Session, state: &State, signed: &SignedPromotio
         ))
     };
     let (Some(epoch), Some(key)) = (promotion_epoch(state), state.recovery().primary_succession_key()) else {
-        return Err(invalid("the former primary had no recovery key, or a datacenter was below feature level 6"));
+        return Err(invalid("the former primary had no recovery key, or the promotion has no recorded epoch"));
     };
 
     let signature = BASE64_STANDARD.decode(&signed.signature).map_err(|_| invalid("Signature is not in base64"))?;

@@ -1,6 +1,6 @@
 //! Lists the records that a new primary does not receive from the old one.
 
-use carrack_authority::{State, access::login::OIDC, levels::ROTATION_SETTINGS, state::JoinerKind};
+use carrack_authority::{State, access::login::OIDC, state::JoinerKind};
 
 const PENDING_CSR: &str = "a pending root CSR and its key; create a new one with `carrack ca csr`";
 const FEDERATION_TOKENS: &str = "unused federation tokens; create new ones";
@@ -9,8 +9,8 @@ const WRITTEN_FORMS: &str = "the formatting details and token secrets that are r
     an update once";
 
 /// Returns what a secondary lacks after a promotion. It cannot know which of these records the lost primary had.
-pub fn of_lost_primary(secondary: &State) -> Vec<String> {
-    let mut losses = vec![
+pub fn of_lost_primary() -> Vec<String> {
+    let losses = [
         "the private keys of roots and the credentials of CA providers, unless a backup supplies them",
         PENDING_CSR,
         FEDERATION_TOKENS,
@@ -20,12 +20,6 @@ pub fn of_lost_primary(secondary: &State) -> Vec<String> {
         "the old primary's auth methods, binding rules, local tokens, ACME credentials, agents and issuance log",
         "the old primary's service instances and prepared queries",
     ];
-
-    if !secondary.cluster().supports(ROTATION_SETTINGS) {
-        losses.push("RotationPeriod and the confirmed anchors of Linkerd and Istio; set them again");
-    } else if secondary.roots().rotation_period().is_none() {
-        losses.push("RotationPeriod and the confirmed mesh anchors, if the old primary was below feature level 5");
-    }
 
     losses.into_iter().map(String::from).collect()
 }

@@ -3,7 +3,6 @@
 use carrack_authority::{
     State,
     key::KeyKind,
-    levels::POST_QUANTUM,
     roots::{root::NewRoot, rotation::RootSource},
     x509::CertificateFacts,
 };
@@ -15,7 +14,7 @@ use crate::{
     status::reports::post_quantum::readiness,
 };
 
-/// The query parameter that confirms the change. Older servers ignore it, so a client can always send it.
+/// The query parameter that confirms the change.
 pub const CONFIRMATION: &str = "allow-post-quantum";
 /// The number of this datacenter's certificates that one request examines.
 const RECORDS_MAX: usize = 250_000;
@@ -81,8 +80,6 @@ pub(super) fn review(
     }
 
     state.cluster().require_primary("the mesh CA's roots")?;
-    state.cluster().require(POST_QUANTUM)?;
-    state.cluster().require_readers(state.federation(), POST_QUANTUM)?;
 
     let mut warnings = Vec::from(COMPATIBILITY.map(String::from));
     warnings.extend(consumers(session, state)?);
@@ -97,7 +94,7 @@ pub(super) fn review(
     )))
 }
 
-/// Lists the known consumers of all datacenters. Fails unless every secondary reports that its agents support ML-DSA.
+/// Lists the known consumers of all datacenters. Fails unless every secondary has reported its own.
 fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, ServiceError> {
     let context = session.server();
     let mut consumers = Vec::new();
@@ -118,16 +115,10 @@ fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, Servic
     for (name, report) in [own].into_iter().chain(others) {
         let report = report.ok_or_else(|| {
             ServiceError::Conflict(format!(
-                "datacenter {name} has not reported within the last minute whether its agents support ML-DSA; check \
-                 `carrack federation show`, and retry"
+                "datacenter {name} has not reported within the last minute which of its consumers an ML-DSA root may \
+                 break; check `carrack federation show`, and retry"
             ))
         })?;
-        if let Some(agents) = report.outdated_agents {
-            return Err(ServiceError::Conflict(format!(
-                "agents in datacenter {name} do not support ML-DSA: {agents}; upgrade them, or run `carrack agent \
-                 remove` there"
-            )));
-        }
         consumers.extend(report.consumers.iter().map(|consumer| format!("May break in {name}: {consumer}.")));
     }
     Ok(consumers)

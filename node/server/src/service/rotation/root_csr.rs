@@ -4,7 +4,6 @@
 use carrack_authority::{
     Command, State,
     id::Revision,
-    levels::EXTERNAL_ROOTS,
     roots::{
         external_ca::RequestedRoot,
         rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
@@ -72,7 +71,6 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
     let view = session.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("the mesh CA's roots")?;
-    state.cluster().require(EXTERNAL_ROOTS)?;
 
     if let Some(pending) = state.roots().requested_root().filter(|pending| !is_in_bundle(state, pending)) {
         let other_key = key_kind.filter(|kind| *kind != pending.key_kind).map(|kind| kind.to_string());

@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, Rejection, State,
     id::NodeId,
-    levels::SERVER_CA,
     plan::{
         compromise::had_server_root,
         server_ca::{expired_at, is_just_replaced},
@@ -32,7 +31,6 @@ pub async fn rotate(
     let removed = (request.removed_node > 0).then_some(NodeId(request.removed_node));
     let view = session.committed_view().await?;
     let state = view.state();
-    state.cluster().require(SERVER_CA)?;
 
     let is_new =
         removed.map_or_else(|| Ok(!is_just_replaced(state, session.now())), |node| had_root_key_access(state, node))?;

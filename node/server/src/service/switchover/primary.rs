@@ -2,7 +2,6 @@
 
 use carrack_authority::{
     Rejection, State, WatchKey,
-    levels::PRIMARY_HISTORY,
     recovery::{
         command::RecoveryCommand,
         switchover::{SwitchoverCommand, SwitchoverId, SwitchoverPhase},
@@ -48,7 +47,6 @@ pub async fn perform(
 /// Ends this primary's switchover, so that it keeps its role. After the fencing, the target must decline first.
 pub async fn abandon(session: &dyn Session, state: &State) -> Result<(), ServiceError> {
     let fenced = state.recovery().switchover_in(SwitchoverPhase::Fenced);
-    let fenced = fenced.filter(|_| state.cluster().supports(PRIMARY_HISTORY));
     let Some((id, target)) = fenced.and_then(|id| Some((id, state.federation().datacenter(&id.to)?))) else {
         return session.propose(SwitchoverCommand::Abandon.into()).await.map(drop);
     };

@@ -50,7 +50,7 @@ pub fn unfinished(state: &State, now: Timestamp) -> Option<String> {
         }
         SwitchoverPhase::Fenced => Some(format!(
             "a switchover has fenced `{from}`, which issues no certificates until `{to}` is the primary. \
-             {resume}. From feature level 6, `{from}` otherwise resumes about a minute after the fencing, or with \
+             {resume}. Otherwise `{from}` resumes about a minute after the fencing, or with \
              `carrack federation switchover --abandon`. If `{to}` is lost or was promoted by hand, see \
              docs/runbooks/switchover.md"
         )),

@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, State,
     key::KeyKind,
-    levels::{PRIMARY_HISTORY, SWITCHOVER},
     recovery::{
         command::RecoveryCommand,
         switchover::{SwitchoverCommand, SwitchoverId, SwitchoverPhase},
@@ -42,7 +41,6 @@ pub async fn perform(
 
     let view = session.committed_view().await?;
     let state = view.state();
-    state.cluster().require(SWITCHOVER)?;
 
     // A datacenter without a primary is already promoted, so only the confirmation can remain.
     if let Some(primary) = state.cluster().primary() {
@@ -136,17 +134,8 @@ async fn promote(
     };
 
     let root = state.root_after_promotion()?;
-    if state.cluster().supports(PRIMARY_HISTORY) {
-        key_of(&root, keys)?;
-        return promote_with_keys(session, state, id, &root, keys).await;
-    }
-
-    let root_key = match key_of(&root, keys)? {
-        KeySource::PrivateKey(pem) => Some((root.material.id, lost_keys::seal_key(session, state, &root, pem)?)),
-        KeySource::Provider(_) => None,
-    };
-
-    session.propose(SwitchoverCommand::Promote { id: id.clone(), root_key }.into()).await.map(drop)
+    key_of(&root, keys)?;
+    promote_with_keys(session, state, id, &root, keys).await
 }
 
 /// Stores the keys together with the promotion, so that the leader can finish the switchover without the operator.

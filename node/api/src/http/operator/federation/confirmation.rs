@@ -7,7 +7,6 @@ use carrack_authority::{
     State,
     federation::{Cursor, Datacenter, Table, next_update},
     id::Revision,
-    roots::rotation::PROGRESS_REPORT_INTERVAL,
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
 use carrack_server::{
@@ -96,13 +95,7 @@ fn confirmed_halt_state(
     subject: Subject,
 ) -> Option<bool> {
     let status = current.roots().progress_of(&other.name);
-    let Some(report) = request.api_state.context.status.reports.current(other, request.now()) else {
-        // Older releases send no replication report, but their periodic status includes whether they are halted.
-        let status =
-            status.filter(|status| request.now().since(status.received_at) <= PROGRESS_REPORT_INTERVAL + WAIT_MAX)?;
-        let is_halted = status.progress.is_halted;
-        return (subject == Subject::Halt && is_halted == target.cluster().is_halted()).then_some(is_halted);
-    };
+    let report = request.api_state.context.status.reports.current(other, request.now())?;
 
     let (table, revision) = match subject {
         Subject::Halt | Subject::Roots => (Table::Ca, report.ca_revision),

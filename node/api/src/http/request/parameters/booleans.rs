@@ -27,8 +27,3 @@ fn parse(name: &str, value: &str) -> Option<bool> {
         _ => LENIENT.contains(&name).then_some(true),
     }
 }
-
-/// Returns whether a forwarded request must omit a false parameter, because older releases would read it as true.
-pub(crate) fn is_omitted_when_forwarding(name: &str, value: &str) -> bool {
-    LENIENT.contains(&name) && parse(name, value) == Some(false)
-}

@@ -6,11 +6,11 @@ impl Fixture {
     async fn start_device(&self, changes: Value) -> Result<DeviceAuthorization, OidcError> {
         let defaults = json!({ "device_code": "d", "user_code": "AB-CD", "verification_url": format!("{ISSUER}/go") });
         self.respond("/device", 200, merge(defaults, changes));
-        self.oidc.start_device_flow(&self.method, &self.settings, true).await
+        self.oidc.start_device_flow(&self.method, &self.settings).await
     }
 
     async fn poll(&self) -> Result<DevicePoll, OidcError> {
-        self.oidc.poll_device_flow(&self.method, &self.settings, "d", None, || NOW).await
+        self.oidc.poll_device_flow(&self.method, &self.settings, "d", "verifier", || NOW).await
     }
 }
 

@@ -73,7 +73,7 @@ fn is_from_sign_in(token: &Token) -> bool {
 pub fn person(token: &Token, state: &State) -> Option<Person> {
     let meta = token.description.strip_prefix(PREFIX)?;
 
-    // Older releases and Consul allow any description on a workload's token.
+    // A workload's token that is stored or imported from Consul can have any description.
     let method = state.access().logins().method(token.auth_method.as_ref()?);
     if method.is_some_and(|method| method.kind != OIDC && method.owns_token(state.cluster(), token)) {
         return None;

@@ -1,6 +1,6 @@
 //! The sign-in in which the person enters a code in a browser on another machine (RFC 8628).
 
-use carrack_authority::{levels::OIDC_OPTIONS, spiffe::Name};
+use carrack_authority::spiffe::Name;
 use carrack_client::{
     oidc::{DeviceAuthorization, DevicePending, DevicePollRequest, DeviceRequest},
     value::Secret,
@@ -17,9 +17,8 @@ use crate::service::{ServiceError, Session, login::parse_method_name};
 #[derive(Serialize, Deserialize)]
 struct DeviceFlow {
     device_code: Secret,
-    /// The PKCE verifier. A flow that started below feature level 6 has none.
-    #[serde(default)]
-    verifier: Option<Secret>,
+    /// The PKCE verifier.
+    verifier: Secret,
     interval_seconds: u64,
 }
 
@@ -45,16 +44,14 @@ pub async fn start(
     let name = parse_method_name(body.auth_method.as_deref())?;
     let (mut request, method) = SignInRequest::start(session, &name, namespace, body.meta).await?;
 
-    // An older server would poll without the verifier, and drop it from the state.
     let server = session.server();
-    let uses_pkce = server.replica.state().state.cluster().supports(OIDC_OPTIONS);
-    let authorization = server.login.sign_in.providers.start_device_flow(&name, &method.settings, uses_pkce).await;
+    let authorization = server.login.sign_in.providers.start_device_flow(&name, &method.settings).await;
     let authorization = authorization.map_err(|error| method.record_failure(server, &error))?;
 
     let lifetime = authorization.expires_in.min(STATE_TTL);
     request.expires_at = session.now().plus(lifetime);
     let interval_seconds = authorization.interval.as_secs();
-    let verifier = authorization.verifier.map(Secret::from);
+    let verifier = Secret::from(authorization.verifier);
     let flow = DeviceFlow { device_code: authorization.device_code.into(), verifier, interval_seconds };
 
     Ok(DeviceAuthorization {
@@ -75,7 +72,7 @@ pub async fn poll(session: &dyn Session, body: &DevicePollRequest) -> Result<Pol
 
     let name = &state.request.method;
     let device_code = state.flow.device_code.expose();
-    let verifier = state.flow.verifier.as_ref().map(Secret::expose);
+    let verifier = state.flow.verifier.expose();
     let providers = &server.login.sign_in.providers;
     let polled = providers.poll_device_flow(name, &method.settings, device_code, verifier, || server.now()).await;
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use carrack_authority::{
     State,
     access::login::{AuthMethod, OIDC},
-    levels::{OIDC_OPTIONS, OIDC_SIGN_IN},
     spiffe::Name,
 };
 use carrack_client::oidc::{CALLBACK_HOSTS, CLI_CALLBACK_PATH, OidcMethodEntry, UI_CALLBACK_PATH};
@@ -36,11 +35,6 @@ pub struct OidcDraft {
 impl OidcDraft {
     /// Stores the defaults and the settings in `method`, with the client secret encrypted to the servers' keys.
     pub fn apply(self, login: &LoginContext, state: &State, method: &mut AuthMethod) -> Result<(), ServiceError> {
-        state.cluster().require(OIDC_SIGN_IN)?;
-        if self.settings.has_later_options() {
-            state.cluster().require(OIDC_OPTIONS)?;
-        }
-
         let former = state.access().logins().method(&method.name).filter(|former| former.kind == OIDC);
 
         method.max_token_ttl.get_or_insert(DEFAULT_TOKEN_TTL);

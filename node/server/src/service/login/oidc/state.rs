@@ -4,9 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{
-    State, access::login::AuthMethod, id::Revision, levels::OIDC_SIGN_IN, spiffe::Name, time::Timestamp,
-};
+use carrack_authority::{State, access::login::AuthMethod, id::Revision, spiffe::Name, time::Timestamp};
 use carrack_client::value::Secret;
 use carrack_ports::error_chain::format_chain;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -71,7 +69,6 @@ impl SignInRequest {
         check_meta(&meta)?;
 
         let view = session.committed_view().await?;
-        view.state().cluster().require(OIDC_SIGN_IN)?;
         let method = find_usable(view.state(), name)?;
 
         let expires_at = session.now().plus(STATE_TTL);
