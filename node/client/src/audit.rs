@@ -13,9 +13,9 @@ pub struct AuditServers {
     pub datacenter: String,
     /// The names of the servers, for use in `GET /v1/carrack/audit/{server}`.
     pub servers: Vec<String>,
-    /// The ID of each server, by name. Older releases omit it, and have no archive.
+    /// The ID of each server, by name.
     #[serde(rename = "NodeIDs")]
-    pub node_ids: Option<BTreeMap<String, u64>>,
+    pub node_ids: BTreeMap<String, u64>,
 }
 
 /// The response to `GET /v1/carrack/audit/{server}`.

@@ -88,7 +88,7 @@ pub struct PromotionResponse {
     /// In a plan, a description of each kind of record that only the former primary has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
-    /// The epoch to certify. Absent in a plan, and unless every datacenter had feature level 6.
+    /// The epoch to certify. Absent in a plan, and if the promotion needs no certificate or has no recorded epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<PromotionEpoch>,
     /// The SHA-256 digest of the certificate of the succession key that can certify the promotion.
@@ -132,13 +132,13 @@ pub struct PromotionRequest {
     /// The active root's key in PEM format.
     pub private_key: Option<String>,
     /// The only value is `activate`, which pauses the rotation that replaces a lost root key before it activates the
-    /// new root. Needs feature level 5. Default: no pause.
+    /// new root. Default: no pause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_before: Option<String>,
     /// Promotes a datacenter whose promotion is forbidden. The old primary keeps issuing if it returns.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub without_fencing: bool,
-    /// Certifies a committed promotion, so that the other secondaries follow it without a token. Needs feature level 6.
+    /// Certifies a committed promotion, so that the other secondaries follow it without a token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<SignedPromotion>,
 }

@@ -60,7 +60,6 @@ pub struct FailingCheck {
     pub name: String,
     /// `warning` or `critical`.
     pub status: String,
-    /// The start of the check's output, or the reason for maintenance. The application chooses this text. It is empty
-    /// below feature level 6, and for an older agent.
+    /// The start of the check's output, or the reason for maintenance. The application chooses this text.
     pub output: String,
 }

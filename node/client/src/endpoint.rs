@@ -67,8 +67,8 @@ impl<B: Default + Serialize, R> Endpoint<B, R> {
         self.with_encoded_body(body.to_string())
     }
 
-    /// Starts a request with a JSON body. Fields that have their default value are omitted, because an older server
-    /// rejects the fields that it does not know.
+    /// Starts a request with a JSON body. Fields that have their default value are omitted, because a server of the
+    /// previous release rejects the fields that it does not know.
     pub fn with_body(&'static self, body: &B) -> Request<R> {
         let encode = |body: &B| serde_json::to_value(body).expect("request types have only string keys");
         let mut body = encode(body);

@@ -114,7 +114,7 @@ pub struct OidcMethodEntry {
     pub allows_device_flow: bool,
 }
 
-/// An older server does not report a method's flows, so a client has to try them.
+/// If a method's flows are unknown, a client has to try them.
 impl Default for OidcMethodEntry {
     fn default() -> Self {
         Self {

@@ -110,7 +110,7 @@ pub fn keep_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<S
     String::deserialize(deserializer).map(Some)
 }
 
-/// Deserializes a field that was [`Unsupported`] in an earlier release, and so must still accept every empty value.
+/// Deserializes a field that accepts every empty value, as an [`Unsupported`] one does.
 pub fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
     #[derive(Deserialize)]
     struct OrEmpty<T>(Option<T>);

@@ -51,7 +51,7 @@ impl Warning {
     }
 
     /// Returns the warning about a root key that the server accepts without confirmation. Clients also call this before
-    /// they write, because older servers send no warning.
+    /// they write, so that the user can confirm the key type.
     pub fn for_root_key(kind: KeyKind) -> Option<Self> {
         let message = "Some TLS peers do not accept an ed25519 root: Envoy refuses it.";
         (kind == KeyKind::Ed25519).then(|| Self::new(WarningCode::Ed25519Root, message))
@@ -65,7 +65,7 @@ pub struct Warnings {
     /// The human-readable text of each warning.
     #[serde(rename = "Warnings", skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<String>,
-    /// The same warnings, each with its code. Older releases omit this field.
+    /// The same warnings, each with its code.
     #[serde(rename = "WarningDetails", skip_serializing_if = "Vec::is_empty")]
     pub details: Vec<Warning>,
 }

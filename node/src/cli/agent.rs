@@ -301,7 +301,7 @@ fn agent_row(agent: &AgentEntry) -> [String; 5] {
         agent.joined_at.clone(),
         yes_or_no(agent.connected_here),
         or_dash(agent.bundle_revision.map(|revision| revision.to_string())),
-        or_dash((agent.feature_level > 0).then(|| agent.feature_level.to_string())),
+        agent.feature_level.to_string(),
     ]
 }
 

@@ -365,14 +365,6 @@ async fn revoke(
             confirmation.print(output)?;
 
             let advice = rotation::required_actions(client).await;
-            if advice.is_empty() {
-                // Older servers send no advice, so print a generic version.
-                return output.line(
-                    "While the revoked issuer's root is in the trust bundle, the `authorize` endpoint denies \
-                     every request that has no ClientCert field. Rotate the root, then run `carrack ca revoke \
-                     --root ID --force`; `carrack ca revoked` shows the ID.",
-                );
-            }
             advice.iter().try_for_each(|line| output.line(line))
         }
     }

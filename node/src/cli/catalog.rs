@@ -138,7 +138,5 @@ fn explain_missing_rows<T>(rows: &Response<Vec<T>>, output: &mut Output<'_>) {
         return;
     }
 
-    // An older server does not report that it has omitted services.
-    let doubt = if rows.header(header::OMITTED).is_none() { ", or the token lacks service:read" } else { "" };
-    output.note(&format!("no instance is registered{doubt}; `carrack proxy --register` registers one"));
+    output.note("no instance is registered; `carrack proxy --register` registers one");
 }

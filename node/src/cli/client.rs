@@ -251,12 +251,8 @@ impl Client {
             }
 
             let (entries, next) = split(response.value);
-            // An older server ignores the cursor, and returns the first page again.
-            if (next.is_some() && next == cursor) || collected.len() >= LIST_ENTRIES_MAX {
-                output.note(&format!(
-                    "the list is truncated after {} entries; filter it, or upgrade the servers",
-                    collected.len()
-                ));
+            if collected.len() >= LIST_ENTRIES_MAX {
+                output.note(&format!("the list is truncated after {} entries; filter it", collected.len()));
                 return Ok(collected);
             }
 

@@ -14,8 +14,8 @@ use carrack_base::{
 };
 use carrack_client::{
     endpoints::{
-        CREATE_FEDERATION_TOKEN, CREATE_JOIN_TOKEN, CREATE_POLICY, CREATE_ROLE, LIST_SERVICES, LOG_IN, LOG_IN_AGENT,
-        LOG_IN_POD_AGENT, READ_AGENT_CACHE, READ_STATUS,
+        CREATE_FEDERATION_TOKEN, CREATE_JOIN_TOKEN, CREATE_POLICY, CREATE_ROLE, LOG_IN, LOG_IN_AGENT, LOG_IN_POD_AGENT,
+        READ_AGENT_CACHE, READ_STATUS,
     },
     error_reason::ErrorReason,
 };
@@ -257,12 +257,6 @@ impl CliError {
     /// Creates a usage error from a message and advice on how to fix it.
     pub fn usage(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self::Usage { what: what.into(), next: next.into() }
-    }
-
-    /// Returns whether the server has refused a request because its release lacks a field of the body. The server does
-    /// not repeat every field name, so the caller must know which field is new.
-    pub(crate) fn is_unknown_field(&self) -> bool {
-        matches!(self, Self::Refused { status: 400, text, .. } if text.contains("has the unknown field"))
     }
 
     /// Returns the exit code: 2 for a usage error, 3 if the datacenter has problems, 0 if the object to delete did not
@@ -508,14 +502,11 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         (Some(ErrorReason::UnknownRoute), _) if request.ends_with(READ_AGENT_CACHE.operation.path) => {
             "only an agent has a cache; pass the address of an agent with --http-addr or CARRACK_HTTP_ADDR"
         }
-        (Some(ErrorReason::UnknownRoute), _) if request.contains(LIST_SERVICES.operation.path) => {
-            "the server or agent runs a release without service discovery; upgrade it, and run `carrack upgrade \
-             finish` once all servers are upgraded"
-        }
         // An agent does not have all the routes of a server.
         (Some(ErrorReason::UnknownRoute), _) => {
             "the address may belong to an agent, and agents do not serve this API endpoint; pass the address of a \
-             server with --http-addr or CARRACK_HTTP_ADDR. If it is a server, its release is too old for this command"
+             server with --http-addr or CARRACK_HTTP_ADDR. If it is a server, upgrade it: its release is too old \
+             for this command"
         }
         (Some(ErrorReason::BootstrapDone), _) => {
             "the management token has already been created: use the existing token"
@@ -603,7 +594,6 @@ mod tests {
             (tokens, 403, Some(ErrorReason::NamespaceNotFound), "`carrack namespace list`"),
             (tokens, 404, None, "`list`"),
             ("GET /v1/carrack/services", 404, Some(ErrorReason::UnknownRoute), "upgrade it"),
-            ("GET /v1/carrack/services/web", 404, Some(ErrorReason::UnknownRoute), "upgrade it"),
             (login, 403, Some(ErrorReason::AuthMethodNotFound), "`carrack acl auth-method list`"),
             (login, 403, Some(ErrorReason::NoBindingRule), "`acl:read`"),
             (login, 403, None, "--bearer-token-file"),

@@ -138,6 +138,10 @@ fn member(name: &str, id: u64, role: &str) -> Value {
     })
 }
 
+fn cause(code: &str, message: &str) -> Value {
+    json!({ "Summary": message, "Problems": [{ "Code": code, "Message": message }] })
+}
+
 fn status() -> Value {
     json!({
         "Datacenter": "dc1", "TrustDomain": "example.org", "ClusterId": "c", "NodeId": 2, "NodeName": "b",
@@ -151,7 +155,7 @@ fn status() -> Value {
             "Roots": [{ "Id": "aa:bb", "Phase": "active", "NotAfter": "2036-11-01T00:00:00Z" }],
             "Issuers": [{ "Id": "cc:dd", "NodeName": "a", "RootId": "aa:bb", "NotAfter": "2027-11-01T00:00:00Z", "Phase": "active" }],
         },
-        "Problems": ["c does not answer"],
+        "Problems": ["c does not answer"], "Causes": [cause("server_unreachable", "c does not answer")],
     })
 }
 
@@ -178,7 +182,7 @@ fn status_shows_leader_log_servers_ca_and_problems() {
         root    aa:bb  active  -       2036-11-01T00:00:00Z
         issuer  cc:dd  active  a       2027-11-01T00:00:00Z
 
-        problem: c does not answer
+        problem: c does not answer [server_unreachable]
     "#]]
     .assert_eq(&server.output(&["status"]));
 
@@ -625,22 +629,24 @@ fn explain_shows_the_deciding_and_overridden_intentions() {
 
 #[test]
 fn quiet_status_prints_only_problems_and_sets_the_exit_code() {
-    let status = |problems: Value| {
+    let status = |problems: &[(&str, &str)]| {
+        let messages = Vec::from_iter(problems.iter().map(|(_, message)| message));
+        let causes = Vec::from_iter(problems.iter().map(|(code, message)| cause(code, message)));
         let status = json!({
             "Datacenter": "dc1", "TrustDomain": "example.org", "NodeId": 1, "NodeName": "a", "Role": "leader", "Term": 1,
             "LastLogIndex": 1, "CommittedIndex": 1, "AppliedIndex": 1, "SnapshotIndex": 0, "FeatureLevel": 1,
-            "Problems": problems,
+            "Problems": messages, "Causes": causes,
         });
         Canned::start(vec![("GET /v1/carrack/status", 200, status.to_string())])
     };
 
-    let (code, output, errors) = status(json!([])).run(&["status", "--quiet"]);
+    let (code, output, errors) = status(&[]).run(&["status", "--quiet"]);
     assert_eq!((code, output.as_str(), errors.as_str()), (ExitCode::SUCCESS, "", ""));
 
-    let unhealthy = status(json!(["issuing is halted", "server c has not answered"]));
+    let unhealthy = status(&[("halted", "issuing is halted"), ("server_unreachable", "server c has not answered")]);
     let (code, output, errors) = unhealthy.run(&["status", "-q"]);
     assert_eq!((code, errors.as_str()), (ExitCode::from(3), ""));
-    assert_eq!(output, "issuing is halted\nserver c has not answered\n");
+    assert_eq!(output, "issuing is halted [halted]\nserver c has not answered [server_unreachable]\n");
 
     let (code, output, _) = unhealthy.run(&["--format", "json", "status", "-q"]);
     assert_eq!((code, serde_json::from_str::<Vec<String>>(&output).unwrap().len()), (ExitCode::from(3), 2));

@@ -200,11 +200,7 @@ async fn confirm(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
         values["warnings"] = warnings.into_iter().map(|warning| warning.message).collect();
     }
     if name == "rotate" {
-        let mut plan = api.get(&PLAN_ROTATION, &[("key-type", field("key-type"))]).await?;
-        // The primary may run an older release, which does not send this warning.
-        let missing =
-            root_key_warning(visit).filter(|own| plan.warnings.details.iter().all(|warning| warning.code != own.code));
-        plan.warnings.messages.extend(missing.map(|warning| warning.message));
+        let plan = api.get(&PLAN_ROTATION, &[("key-type", field("key-type"))]).await?;
         values["plan"] = json!(plan);
     }
 

@@ -43,7 +43,7 @@ pub(crate) enum TokenSource {
 impl TokenSource {
     const OIDC_PREFIX: &str = "oidc:";
 
-    /// `User` is empty, so that servers below feature level 5 can read and write those cookies.
+    /// The encoding is shared with the other servers of the datacenter, which may run the previous release.
     fn encode(&self) -> String {
         match self {
             Self::User => String::new(),

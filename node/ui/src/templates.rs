@@ -61,7 +61,7 @@ const SOURCES: &[(&str, &str)] = sources![
 
 static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     let mut templates = Environment::new();
-    // The API omits empty fields, and older servers omit newer ones. A test therefore checks the names of the fields.
+    // The API omits empty fields. A test therefore checks the names of the fields.
     templates.set_undefined_behavior(UndefinedBehavior::Chainable);
 
     templates.add_filter("relative", relative);

@@ -76,7 +76,8 @@ fn every_descendant_is_removed_unless_it_is_taken_over() {
     assert!(cluster.any().carrack(bob.token().unwrap(), &take_over).expect_output().contains("bob@example.com"));
     let result = cluster.carrack(&["acl", "offboard", "alice@example.com"]).expect_output();
     assert!(
-        result.contains("Deleted 4 credentials and revoked 2 certificates") && result.contains("level 6"),
+        result.contains("Deleted 4 credentials and revoked 2 certificates")
+            && result.contains("without a recorded creator"),
         "{result}"
     );
 

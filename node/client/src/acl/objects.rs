@@ -148,7 +148,7 @@ pub struct TokenEntry {
     #[serde(skip_serializing_if = "is_default")]
     pub person: Option<Person>,
     /// The person from whose sign-in the token descends, through any number of tokens. Omitted if there is none, or if
-    /// the token was created below feature level 6.
+    /// the token was created before carrack recorded creators.
     #[serde(skip_serializing_if = "is_default")]
     pub creator: Option<Creator>,
     /// When the token expires, in RFC 3339 format. Omitted if it never expires.

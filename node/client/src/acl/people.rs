@@ -14,7 +14,7 @@ pub struct Creator {
     pub id: String,
     /// The person's name at the latest sign-in.
     pub name: String,
-    /// The `iss` claim. It can be empty for a sign-in below feature level 6.
+    /// The `iss` claim. It can be empty for a sign-in from before carrack recorded creators.
     pub issuer: String,
     /// The `sub` claim.
     pub subject: String,
@@ -120,7 +120,7 @@ pub struct Offboarding {
     /// The person, with the credentials from before the offboarding.
     pub person: PersonEntry,
     /// The number of tokens that come neither from a login nor from a known person. The person may have created those
-    /// from before feature level 6.
+    /// from before carrack recorded creators.
     pub tokens_without_creator: u64,
     /// Explains, for each recently recovered datacenter, which certificates cannot be found and so are not revoked.
     pub lost_records: Vec<String>,

@@ -23,8 +23,8 @@ pub struct SignRequest {
     pub host: Option<ClientHost>,
 }
 
-/// The host of a program without an agent. From feature level 6, the server appends its ID to the request's slot or
-/// name, and transfers the records that the program had under its previous slot or name.
+/// The host of a program without an agent. The server appends its ID to the request's slot or name, and
+/// transfers the records that the program had under its previous slot or name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ClientHost {

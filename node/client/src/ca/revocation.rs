@@ -12,9 +12,8 @@ pub struct LeafRevocationRequest {
     /// Required. The leaf to revoke.
     pub serial_number: Option<String>,
     /// The leaf's expiry time. It must be in the future, and at most 365 days away. It is required if another
-    /// datacenter issued the leaf, and in a secondary below feature level 4. Default: the expiry time in the issuance
-    /// log. An earlier time is raised to that time, or to one `LeafCertTTL` after the revocation if the log lacks the
-    /// leaf.
+    /// datacenter issued the leaf. Default: the expiry time in the issuance log. An earlier time is raised to that
+    /// time, or to one `LeafCertTTL` after the revocation if the log lacks the leaf.
     pub not_after: Option<String>,
     /// An optional explanation for other operators, of at most 256 bytes.
     pub reason: String,
@@ -185,7 +184,7 @@ pub struct DismissalRequest {
     pub root_id: Option<String>,
     /// The removed datacenter.
     pub datacenter: Option<String>,
-    /// Selects the provider credentials that the servers revoked or lost so far had. Needs feature level 5.
+    /// Selects the provider credentials that the servers revoked or lost so far had.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub provider_credentials: bool,
 }

@@ -15,8 +15,8 @@ pub struct CaConfigResponse {
     /// The settings exactly as they were last written, if that is stored and still current. Terraform compares them
     /// with what it wrote.
     pub config: Map<String, Value>,
-    /// Every setting, with its effective value. Older releases omit this field.
-    pub effective: Option<Map<String, Value>>,
+    /// Every setting, with its effective value.
+    pub effective: Map<String, Value>,
     /// Always `null`.
     pub state: (),
     /// Always `false`, because the option applies only to the write that sets it.
@@ -25,13 +25,6 @@ pub struct CaConfigResponse {
     pub create_index: u64,
     /// The Raft index at which the configuration was last changed.
     pub modify_index: u64,
-}
-
-impl CaConfigResponse {
-    /// Returns the effective settings, including defaults.
-    pub fn settings(&self) -> &Map<String, Value> {
-        self.effective.as_ref().unwrap_or(&self.config)
-    }
 }
 
 /// A new CA configuration. An absent setting gets its default, except that the root's settings keep their values.

@@ -23,7 +23,7 @@ pub struct RotationOptions {
     /// How long the rotation waits for agents and datacenters to acknowledge the new root before the CA status reports
     /// that an operator must decide. The rotation is not forced automatically. The maximum is `8760h`. Default: `24h`.
     pub ack_timeout: GoDuration,
-    /// Does not wait for federated trust domains to fetch the new root. Requires feature level 3.
+    /// Does not wait for federated trust domains to fetch the new root.
     pub skip_partner_wait: bool,
     /// Allows an external provider to replace a company-signed root with a self-signed root.
     pub allow_self_signed: bool,
@@ -59,9 +59,9 @@ pub struct RotationPlan {
     pub next_root: Option<String>,
     /// Whether another CA signed the active root.
     pub former_root_company_signed: bool,
-    /// The responding server's `ca.renewals_per_second`. Older releases omit this field.
-    pub renewals_per_second: Option<u64>,
-    /// The programs and CRL subscribers that the activation would wait for. Older releases omit this field.
+    /// The responding server's `ca.renewals_per_second`.
+    pub renewals_per_second: u64,
+    /// The programs and CRL subscribers that the activation would wait for.
     #[serde(default)]
     pub waits: Vec<super::OpenWait>,
     #[serde(flatten)]
@@ -73,7 +73,7 @@ pub struct RotationPlan {
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationControlRequest {
     /// Required. `pause` (only before activation), `resume`, `force` (activates the new root without waiting for
-    /// acknowledgements), or `skip-partner-wait` (stops waiting for federated trust domains; requires feature level 3).
+    /// acknowledgements), or `skip-partner-wait` (stops waiting for federated trust domains).
     pub action: Option<String>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{plan::waits, text::stable_text::FORCE_ACTIVATE};
+use carrack_authority::plan::waits;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -63,28 +63,6 @@ pub enum WaitKind {
     #[default]
     #[serde(other)]
     Other,
-}
-
-impl RotationEntry {
-    /// Returns the rotation's waits. For an older server, they are derived from the messages of the released versions.
-    pub fn typed_waits(&self) -> Vec<RotationWait> {
-        if !self.wait_details.is_empty() {
-            return self.wait_details.clone();
-        }
-
-        let from_released_text = |message: &String| {
-            let datacenter =
-                message.strip_prefix("datacenter ").and_then(|rest| Some(rest.split_once(' ')?.0.to_owned()));
-            let kind = match &datacenter {
-                Some(_) => WaitKind::Datacenter,
-                None if message.contains(FORCE_ACTIVATE) => WaitKind::OperatorDecision,
-                None if self.mesh_warnings.contains(message) => WaitKind::Mesh,
-                None => WaitKind::Other,
-            };
-            RotationWait { kind, message: message.clone(), datacenter, ..RotationWait::default() }
-        };
-        self.waits.iter().map(from_released_text).collect()
-    }
 }
 
 impl CaRoot {
@@ -231,8 +209,7 @@ pub struct CaStatus {
     /// The removed datacenters that can still sign certificates that verify against the trust bundle.
     pub removed_datacenters: Vec<RemovedDatacenterEntry>,
     /// The ways in which compromised or revoked keys are still trusted, each with the commands that resolve it.
-    /// Older releases omit this field.
-    pub trust_problems: Option<Vec<String>>,
+    pub trust_problems: Vec<String>,
     /// Set if a compromise response would replace the company-signed active root with a self-signed one.
     pub compromise_warning: Option<String>,
     /// In the primary, Linkerd's trust anchors. `null` if they are unknown, or if Linkerd is not in use.
@@ -240,9 +217,9 @@ pub struct CaStatus {
     pub linkerd_anchors: Option<Vec<String>>,
     /// The roots of this datacenter's server CA.
     pub server_roots: Vec<ServerRootEntry>,
-    /// Every open wait of this datacenter on a change of trust. Older releases omit this field.
+    /// Every open wait of this datacenter on a change of trust.
     pub open_waits: Vec<OpenWait>,
-    /// The problems with roots and parties grouped by cause, most urgent first. Older releases omit this field.
+    /// The problems with roots and parties grouped by cause, most urgent first.
     pub causes: Vec<Cause>,
     /// The current cluster time.
     pub log_time: String,
@@ -294,7 +271,7 @@ pub struct PendingActivationEntry {
     pub root: String,
     /// The conditions that keep this datacenter from activating the root.
     pub waits: Vec<String>,
-    /// The same conditions as structured data. Older releases omit this field.
+    /// The same conditions as structured data.
     pub wait_details: Vec<RotationWait>,
 }
 
@@ -331,7 +308,7 @@ pub struct RotationEntry {
     pub ended_at: Option<String>,
     /// The conditions that block the next step.
     pub waits: Vec<String>,
-    /// The same conditions as structured data. Older releases omit this field.
+    /// The same conditions as structured data.
     pub wait_details: Vec<RotationWait>,
     /// Whether this rotation is a rollback, which reactivates the previous root.
     pub rolls_back: bool,
@@ -423,7 +400,7 @@ pub struct UnattendedEntry {
     pub removed_holder: Option<String>,
     /// The agent, server or program that holds the certificate, if it is disconnected.
     pub disconnected_holder: Option<String>,
-    /// The datacenter that issued the certificate. Older releases omit this field.
+    /// The datacenter that issued the certificate.
     pub datacenter: Option<String>,
 }
 

@@ -64,7 +64,7 @@ pub struct PartyDismissalRequest {
     /// Selects the agents and programs that have been disconnected for at least this long.
     pub disconnected_for: GoDuration,
     /// Declares that the hosts of `Parties` are destroyed, so that their certificates no longer count as in use. Fails
-    /// for a connected party. Needs feature level 6.
+    /// for a connected party.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub gone: bool,
     /// Lists the selected parties without dismissing them.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     catalog::{PreparedQuery, QueryTarget, ResolvedQuery},
-    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError},
+    spiffe::{Name, SpiffeError},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -157,10 +157,9 @@ pub struct QueryEntry {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct QueryService {
-    /// The service name. It includes its namespace only if `Namespace` is empty.
+    /// The service name, without its namespace.
     pub service: String,
-    /// The service's namespace. Empty for a query with `Tags` or `ServiceMeta`, so that `carrack envoy bootstrap` of
-    /// release 0.5.0 refuses the query instead of ignoring them.
+    /// The service's namespace.
     pub namespace: String,
     /// Whether instances with a warning are omitted.
     pub only_passing: bool,
@@ -220,7 +219,7 @@ impl From<&PreparedQuery> for QueryEntry {
     fn from(query: &PreparedQuery) -> Self {
         let definition = &query.definition;
         let datacenters = definition.failover.iter().map(Name::to_string).collect();
-        let mut service = QueryService {
+        let service = QueryService {
             service: definition.local_service().into(),
             namespace: definition.namespace().into(),
             only_passing: definition.only_passing,
@@ -230,13 +229,6 @@ impl From<&PreparedQuery> for QueryEntry {
             tags: definition.filter.tags.clone(),
             service_meta: definition.filter.meta.iter().cloned().collect(),
         };
-
-        if service.has_filter() {
-            let namespace = std::mem::take(&mut service.namespace);
-            if namespace != DEFAULT_NAMESPACE {
-                service.service = format!("{namespace}/{}", service.service);
-            }
-        }
 
         let template = definition.template().map(|template| QueryTemplateSettings {
             kind: NAME_PREFIX_MATCH.into(),

@@ -42,14 +42,14 @@ endpoints! {
     DELETE_TOKEN: DELETE "/v1/acl/token/{accessor}" () -> bool;
     /// Creates a token with the permissions of another.
     CLONE_TOKEN: PUT "/v1/acl/token/{accessor}/clone" (CloneTokenRequest) -> TokenEntry;
-    /// Sets the creator of a token or an ACME credential to the caller's person. Needs feature level 6.
+    /// Sets the creator of a token or an ACME credential to the caller's person.
     TAKE_OVER_TOKEN: PUT "/v1/carrack/acl/token/{accessor}/take-over" (EmptyRequest) -> TokenEntry;
-    /// Finds people, and their credentials in this datacenter. Needs feature level 6.
+    /// Finds people, and their credentials in this datacenter.
     SEARCH_PEOPLE: GET "/v1/carrack/acl/people" () -> PeopleSearch, [
         text("name", "Any name that the person has used, the `sub` claim, or the person's ID."),
         flag("summary", "Only counts the credentials."),
     ];
-    /// Deletes a person's credentials in every datacenter, and revokes their certificates. Needs feature level 6.
+    /// Deletes a person's credentials in every datacenter, and revokes their certificates.
     OFFBOARD: PUT "/v1/carrack/acl/offboarding" (OffboardingRequest) -> Offboarding;
     /// Returns whether token secrets are stored.
     READ_TOKEN_SECRETS: GET "/v1/carrack/acl/token-secrets" () -> TokenSecretsSetting;
@@ -125,15 +125,15 @@ endpoints! {
     /// binding rules must grant exactly one node identity.
     LOG_IN_AGENT: POST "/v1/carrack/agent-login" (LoginRequest) -> JoinToken;
     /// Exchanges a pod's service account token for the join token of a restricted agent named `pod-UID`. The pod must
-    /// be in `inject.namespaces`, and `inject.auth_method` must grant it a service identity. Needs feature level 5.
+    /// be in `inject.namespaces`, and `inject.auth_method` must grant it a service identity.
     LOG_IN_POD_AGENT: POST "/v1/carrack/pod-agent-login" (LoginRequest) -> JoinToken;
     /// Lists the auth methods with which a person can sign in.
     LIST_OIDC_METHODS: GET "/v1/carrack/oidc/methods" () -> OidcMethods;
-    /// Starts a sign-in at an OpenID provider. `ns` chooses the token's namespace. Needs feature level 5.
+    /// Starts a sign-in at an OpenID provider. `ns` chooses the token's namespace.
     OIDC_AUTH_URL: POST "/v1/acl/oidc/auth-url" (AuthUrlRequest) -> AuthUrl;
     /// Exchanges the code in the provider's redirect for a token. Any server of the datacenter can finish a sign-in.
     OIDC_CALLBACK: POST "/v1/acl/oidc/callback" (CallbackRequest) -> SignInToken;
-    /// Starts a sign-in with the device flow. `ns` chooses the token's namespace. Needs feature level 5.
+    /// Starts a sign-in with the device flow. `ns` chooses the token's namespace.
     START_OIDC_DEVICE: POST "/v1/carrack/oidc/device" (DeviceRequest) -> DeviceAuthorization;
     /// Returns the token of a device flow, or status 202 until the person has approved it.
     POLL_OIDC_DEVICE: POST "/v1/carrack/oidc/device/token" (DevicePollRequest) -> DevicePoll;

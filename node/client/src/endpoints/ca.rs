@@ -147,7 +147,7 @@ endpoints! {
     /// certificate.
     REVOKE_LEAF: PUT "/v1/carrack/revocation" (LeafRevocationRequest) -> bool;
     /// Revokes the unexpired certificates of an identity or a token in every datacenter. Idempotent, and limited to
-    /// 10,000 certificates per request. A secondary revokes its own certificates first. Requires feature level 4.
+    /// 10,000 certificates per request. A secondary revokes its own certificates first.
     REVOKE_LEAVES: PUT "/v1/carrack/revocations" (BulkRevocationRequest) -> LeafRevocations;
 }
 

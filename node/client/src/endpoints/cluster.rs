@@ -106,15 +106,15 @@ endpoints! {
     CREATE_FEDERATION_TOKEN: PUT "/v1/carrack/federation/token" (FederationTokenRequest) -> FederationToken;
     /// Removes a secondary datacenter. Primary only.
     REMOVE_DATACENTER: DELETE "/v1/carrack/federation/{datacenter}" () -> bool;
-    /// Forbids or allows the promotion of a datacenter. Primary only. Needs feature level 5.
+    /// Forbids or allows the promotion of a datacenter. Primary only.
     SET_PROMOTION_POLICY: PUT "/v1/carrack/promotion-policy/{datacenter}" (PromotionPolicyRequest) -> PromotionPolicy;
     /// Promotes this secondary to primary. Idempotent. Fails with 409 while the primary is reachable.
     PROMOTE_DATACENTER: PUT "/v1/carrack/promotion" (PromotionRequest) -> PromotionResponse;
     /// Returns this datacenter's role, and its phase of the latest switchover.
     READ_SWITCHOVER: GET "/v1/carrack/switchover" () -> SwitchoverStatus;
-    /// Performs a step of a switchover in the old primary. Idempotent. Needs feature level 5.
+    /// Performs a step of a switchover in the old primary. Idempotent.
     STEP_SWITCHOVER_PRIMARY: PUT "/v1/carrack/switchover/primary" (PrimaryStepRequest) -> SwitchoverStepResponse;
-    /// Performs a step of a switchover in the new primary. Idempotent. Needs feature level 5.
+    /// Performs a step of a switchover in the new primary. Idempotent.
     STEP_SWITCHOVER_TARGET: PUT "/v1/carrack/switchover/target" (TargetStepRequest) -> SwitchoverStepResponse;
     /// Confirms that the servers that were lost in a recovery or a promotion cannot return.
     DISMISS_LOST_SERVERS: DELETE "/v1/carrack/lost-servers" () -> bool;

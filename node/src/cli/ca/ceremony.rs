@@ -59,9 +59,9 @@ pub struct ImportArguments {
     yes: bool,
 }
 
-/// Returns whether the servers hold the CSR's key. An older release does not name the provider.
+/// Returns whether the servers hold the CSR's key.
 fn is_on_servers(csr: &RootCsrResponse) -> bool {
-    matches!(csr.provider.as_str(), "" | BUILTIN)
+    csr.provider == BUILTIN
 }
 
 /// Runs `carrack ca csr --discard`, which discards the pending CSR for a new root.

@@ -48,7 +48,7 @@ pub(crate) fn show_configuration(config: &Response<CaConfigResponse>, output: &m
     let format_value = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
 
     // A multi-line PEM value continues in rows with an empty key column.
-    let rows = config.settings().iter().flat_map(|(key, value)| {
+    let rows = config.effective.iter().flat_map(|(key, value)| {
         let keys = std::iter::once(key.clone()).chain(std::iter::repeat(String::new()));
         keys.zip(format_value(value).trim_end().split('\n'))
             .map(|(key, line)| [key, line.trim_end().to_owned()])
@@ -270,7 +270,7 @@ pub(crate) async fn change_configuration(
     let written = read().await?;
     show_configuration(&written, output)?;
     if output.format() == Format::Table {
-        ttl_change_notes(before.settings(), written.settings()).iter().try_for_each(|line| output.line(line))?;
+        ttl_change_notes(&before.effective, &written.effective).iter().try_for_each(|line| output.line(line))?;
     }
     rotation::print_rotation_in_progress(client, output).await
 }
@@ -283,7 +283,7 @@ fn is_revision_mismatch(error: &CliError) -> bool {
 
 /// Builds the request body: the configuration that was read, with the changes applied.
 fn apply_changes(before: &CaConfigResponse, changes: &[(String, Value)]) -> CaConfigRequest {
-    let current = before.settings();
+    let current = &before.effective;
     let provider = changes.iter().rev().find(|(key, _)| is_name(key, "Provider")).and_then(|(_, value)| value.as_str());
     let provider = provider.map_or_else(|| before.provider.clone(), |provider| provider.trim().to_lowercase());
     let is_same_provider = provider == before.provider;

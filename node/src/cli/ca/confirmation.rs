@@ -99,11 +99,7 @@ impl Confirmation {
         let datacenters = match &self.datacenters {
             Ok(datacenters) => datacenters,
             Err(error) => {
-                let reason = match error {
-                    CliError::Refused { status: 404, .. } => "the server runs an older release".into(),
-                    error => error.to_string(),
-                };
-                let reason = visible(&reason);
+                let reason = visible(&error.to_string());
                 return output.line(&format!(
                     "Warning: cannot check the other datacenters ({reason}). An unreachable datacenter {risk}."
                 ));

@@ -188,7 +188,7 @@ async fn locate_gone_hosts(
 
     let unknown = match send_plan(None).await {
         Err(unknown @ CliError::Refused { status: 404, .. }) if !client.has_datacenter() => unknown,
-        result => return result.map(|_| client.clone()).map_err(explain_older_release),
+        result => return result.map(|_| client.clone()),
     };
 
     let mut found = Vec::new();
@@ -208,21 +208,11 @@ async fn locate_gone_hosts(
 
     let (name, result) = found.pop().ok_or(unknown)?;
     output.note(&format!("this datacenter has no such party, so the request goes to datacenter {}", visible(&name)));
-    result.map_err(explain_older_release)?;
+    result?;
 
     let name =
         Name::parse("datacenter", &name).map_err(|error| CliError::usage(error.to_string(), SELECT_DATACENTER))?;
     Ok(client.clone().in_datacenter(Some(name)))
-}
-
-fn explain_older_release(error: CliError) -> CliError {
-    if !error.is_unknown_field() {
-        return error;
-    }
-    CliError::usage(
-        "the servers of the party's datacenter run a release without --gone",
-        "upgrade them, or omit --gone",
-    )
 }
 
 /// Returns the other datacenters that may receive a request that the operator has not addressed to them. A secondary

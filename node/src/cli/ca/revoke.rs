@@ -58,11 +58,11 @@ pub(super) async fn revoke_root(
     let confirmation = Confirmation::wait(Change::RootRevocation, client).await;
 
     match fetch_from_primary(client).await {
-        Ok(status) if status.trust_problems.is_some() => {
+        Ok(status) => {
             let lines = action_lines(&status, false);
             lines.iter().filter(|line| !line.is_empty()).for_each(|line| output.note(line));
         }
-        _ => output.note(
+        Err(_) => output.note(
             "the primary did not report whether a root in the trust bundle cross-signed the revoked root. Verifiers \
              accept the revoked root until you also revoke every older root that `carrack ca status` lists",
         ),
@@ -161,8 +161,7 @@ pub(super) async fn revoke_server(
     let new_warnings = revoked.warnings.iter().filter(|warning| Some(*warning) != status.compromise_warning.as_ref());
     new_warnings.for_each(|warning| output.note(warning));
 
-    // Older releases omit the node ID, and also do not accept a server name in the request.
-    let node = node.unwrap_or(revoked.node);
+    let node = revoked.node;
     let issuer_count = revoked.issuers.len();
     let mut removal = Ok(());
     if revoked.is_member && is_local_datacenter {
@@ -201,9 +200,8 @@ pub(super) async fn revoke_server(
             "Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"
         ))?,
         None if !is_local_datacenter => output.line(&format!(
-            "The compromised server also had the key of its datacenter's server CA. From feature level 4, the leader \
-             there removes the server, rotates that CA and disables its join secret. Below that, run `carrack ca \
-             revoke --server {node}` in datacenter {}.",
+            "The compromised server also had the key of its datacenter's server CA. The leader of datacenter {} \
+             removes the server, rotates that CA and disables its join secret.",
             visible(datacenter)
         ))?,
         None => {}
@@ -284,7 +282,7 @@ async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'
     };
 
     // An emergency stops waiting for agents and CRL subscribers automatically, and the causes name them.
-    let waits = rotation.typed_waits();
+    let waits = &rotation.wait_details;
     if waits.iter().all(|wait| matches!(wait.kind, WaitKind::Agents | WaitKind::Crls)) {
         return Ok(());
     }

@@ -148,8 +148,8 @@ async fn force_activate(client: &Client, output: &mut Output<'_>) -> Result<(), 
     }
 
     // Omit the entries with advice that no longer applies.
-    let waits = rotation.typed_waits();
-    for wait in waits.iter().filter(|wait| !matches!(wait.kind, WaitKind::OperatorDecision | WaitKind::Mesh)) {
+    let waits = rotation.wait_details.iter();
+    for wait in waits.filter(|wait| !matches!(wait.kind, WaitKind::OperatorDecision | WaitKind::Mesh)) {
         output.line(&format!("  not waited for: {}", visible(&wait.message)))?;
     }
     for party in &rotation.cut_off_if_forced {

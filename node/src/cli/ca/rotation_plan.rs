@@ -1,9 +1,6 @@
 //! `carrack ca rotate --plan`: a dry run that prints the steps of a root rotation from the cluster's current state.
 
-use carrack_authority::{
-    plan::reissue::{DEFAULT_RENEWAL_RATE, reissue_rate},
-    text::error_text::counted,
-};
+use carrack_authority::{plan::reissue::reissue_rate, text::error_text::counted};
 use carrack_client::{
     ca::{CaRoot, CaStatus, RotationPlan},
     endpoints,
@@ -31,9 +28,8 @@ pub(crate) async fn show(
     let configuration = client.send(endpoints::READ_CA_CONFIG.request()).await?;
 
     let csr_rate_limit =
-        configuration.settings().get("CSRMaxPerSecond").and_then(|rate| rate.as_u64()).unwrap_or_default();
-    let rate = preview.renewals_per_second.unwrap_or(DEFAULT_RENEWAL_RATE);
-    let per_second = reissue_rate(u32::try_from(csr_rate_limit).unwrap_or(u32::MAX), rate);
+        configuration.effective.get("CSRMaxPerSecond").and_then(|rate| rate.as_u64()).unwrap_or_default();
+    let per_second = reissue_rate(u32::try_from(csr_rate_limit).unwrap_or(u32::MAX), preview.renewals_per_second);
     let key = arguments.key_type.clone().unwrap_or_else(|| "the configured key type".into());
 
     if output.format() == Format::Json {
@@ -65,13 +61,7 @@ async fn fetch_preview(
         .flag("skip-partner-wait", arguments.skip_partner_wait)
         .flag("allow-self-signed", arguments.allow_self_signed);
 
-    match client.send(request).await {
-        // Older releases do not have the preview route.
-        Err(CliError::Refused { status: 404 | 405, .. }) => {
-            Ok(RotationPlan { is_cross_signed: !arguments.without_cross_signing, ..RotationPlan::default() })
-        }
-        result => Ok(result?.value),
-    }
+    Ok(client.send(request).await?.value)
 }
 
 struct Plan<'a> {

@@ -77,21 +77,12 @@ fn replacement_advice(leaf: &UnattendedEntry, names: ServiceNameFormat) -> Strin
 
 /// Describes each cause for which a revoked or compromised key is still trusted, with its next step.
 pub(crate) fn action_lines(status: &CaStatus, is_wide: bool) -> Vec<String> {
-    if !status.causes.is_empty() {
-        return causes::lines(&status.causes, is_wide);
-    }
-
-    // An older server does not group its problems.
-    let advice = status.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
-    advice
-        .chain(status.trust_problems.iter().flatten())
-        .map(|advice| format!("Action required: {}", visible(advice)))
-        .collect()
+    causes::lines(&status.causes, is_wide)
 }
 
 /// Formats the open waits that no other line shows, each with the command that ends it.
 pub(crate) fn wait_lines(status: &CaStatus, is_wide: bool) -> Vec<String> {
-    let is_action = |wait: &OpenWait| status.trust_problems.iter().flatten().any(|problem| *problem == wait.message);
+    let is_action = |wait: &OpenWait| status.trust_problems.contains(&wait.message);
     let is_cause = |wait: &OpenWait| {
         let mut problems = status.causes.iter().flat_map(|cause| &cause.problems);
         problems.any(|problem| wait.message.starts_with(&problem.message))
@@ -314,8 +305,7 @@ fn short_lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
         lines.push(format!("Rotation {}: {}", rotation.id, visible(describe_phase(&rotation.phase))));
 
         // The causes name the agents and CRL subscribers that delay the rotation.
-        let waits =
-            rotation.typed_waits().into_iter().filter(|wait| !matches!(wait.kind, WaitKind::Agents | WaitKind::Crls));
+        let waits = rotation.wait_details.iter().filter(|wait| !matches!(wait.kind, WaitKind::Agents | WaitKind::Crls));
         lines.extend(waits.map(|wait| format!("  waiting: {}", visible(&wait.message))));
     }
 

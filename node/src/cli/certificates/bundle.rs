@@ -146,8 +146,7 @@ fn show(bundle: &Value, as_pem: bool, output: &mut Output<'_>) -> Result<(), Cli
     output.text(&pem::encode_certificates(&roots))
 }
 
-/// Reads a trust bundle file. PEM and DER are converted on the client, so that a private key is never sent and older
-/// servers accept the result.
+/// Reads a trust bundle file. PEM and DER are converted on the client, so that a private key is never sent.
 fn read_file(path: &Path) -> Result<String, CliError> {
     let text = files::pem(path, pem::CERTIFICATE)?;
     if !document::is_pem(&text) {

@@ -10,7 +10,6 @@ use carrack_authority::{
     time::Timestamp,
     x509::leaf_name::LeafName,
 };
-use carrack_base::system::SystemClock;
 use carrack_client::{
     Preserved, Request,
     ca::{IssuanceEntry, IssuanceLogPage},
@@ -66,37 +65,6 @@ impl IssuanceCommand {
         // The hash chain covers every namespace, so all records are fetched and verified, and then filtered.
         let client = &client.unscoped();
         Export { arguments, client, last: None, after: arguments.after }.run(output).await
-    }
-}
-
-/// Searches the issuance log for unexpired certificates that satisfy the predicate `is_match`. Returns up to `limit`
-/// records, oldest first.
-pub(crate) async fn find(
-    is_match: impl Fn(&IssuanceEntry) -> bool,
-    limit: usize,
-    client: &Client,
-) -> Result<Vec<IssuanceEntry>, CliError> {
-    let mut found = Vec::new();
-    let mut after = 0;
-
-    loop {
-        let page = client.send(page_request(after)).await?.value;
-        let page_start = after;
-        for record in page.records {
-            after = after.max(record.sequence);
-            let has_expired = timestamp(&record.not_after).is_ok_and(|not_after| not_after < SystemClock.now());
-            if is_match(&record) && !has_expired {
-                found.push(record);
-            }
-            if found.len() == limit {
-                return Ok(found);
-            }
-        }
-
-        // Stop if the page made no progress, so that a faulty server cannot cause an infinite loop.
-        if after == page_start || after >= page.length {
-            return Ok(found);
-        }
     }
 }
 

@@ -241,14 +241,7 @@ impl LeafGetArgs {
         }
 
         // The identity is already resolved, and a qualified name may be outside the selected namespace.
-        let client = client.unscoped();
-        let signed = match client.send(SIGN_CSR.with_body(&request)).await {
-            // A server of release 0.5.0 knows no host IDs.
-            Err(error) if error.is_unknown_field() => {
-                client.send(SIGN_CSR.with_body(&SignRequest { host: None, ..request })).await?.value
-            }
-            response => response?.value,
-        };
+        let signed = client.unscoped().send(SIGN_CSR.with_body(&request)).await?.value;
 
         let full_chain = csr.check(&signed, identity)?;
         Ok((key, signed, full_chain))

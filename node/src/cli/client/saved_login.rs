@@ -94,7 +94,7 @@ impl Client {
                 Ok(LoginStatus::Usable)
             }
             Err(error) if error.is_outage() => Err(error),
-            // Consul and older releases lack the route.
+            // Consul lacks the route.
             Ok(_) | Err(_) => Ok(LoginStatus::OtherDatacenter),
         }
     }

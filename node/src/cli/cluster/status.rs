@@ -33,7 +33,7 @@ pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), Cl
 
     match output.format() {
         Format::Json => output.json(problems)?,
-        Format::Table if causes::is_wide(output) || status.causes.is_empty() => {
+        Format::Table if causes::is_wide(output) => {
             with_codes(&status).try_for_each(|problem| output.line(&visible(&problem)))?;
         }
         Format::Table => {
@@ -58,12 +58,9 @@ fn one_line(cause: &Cause) -> String {
     causes::headline(&Cause { summary, ..cause.clone() })
 }
 
-/// Appends each problem's code to its message. Older servers send no codes.
+/// Appends each problem's code to its message.
 fn with_codes(status: &StatusResponse) -> impl Iterator<Item = String> {
-    status.problems.iter().enumerate().map(|(position, message)| match status.problem_details.get(position) {
-        Some(details) => format!("{message} [{}]", details.code),
-        None => message.clone(),
-    })
+    status.problem_details.iter().map(|problem| format!("{} [{}]", problem.message, problem.code))
 }
 
 fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -94,7 +91,7 @@ fn print_form(status: &StatusResponse, form: Form, output: &mut Output<'_>) -> R
         print_ca(ca, output)?;
     }
 
-    for line in causes::lines(&status.causes_or_problems(), causes::is_wide(output)) {
+    for line in causes::lines(&status.causes, causes::is_wide(output)) {
         output.message(&line)?;
     }
     if form == Form::Short {

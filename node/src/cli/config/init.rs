@@ -94,7 +94,7 @@ impl InitArgs {
         if let Some(problem) = trust_domain_problem(&loaded.config).filter(|_| !self.is_secondary() && !file.exists()) {
             return Err(CliError::usage(problem, "correct --trust-domain"));
         }
-        // Earlier releases wrote no marker setting.
+        // An existing file may lack the marker setting.
         if file.exists() && ![&text, &without_marker].contains(&&files::text(&file)?) {
             let message = format!("{} already exists with other settings", file.display());
             return Err(CliError::usage(message, "edit that file, or choose another directory with --out"));

@@ -5,7 +5,7 @@ use carrack_base::telemetry::problems::ProblemCode;
 use carrack_client::{
     cluster::Activity,
     endpoints::READ_ACTIVITY,
-    status::{Cause, MemberEntry, ProblemEntry, StatusResponse},
+    status::{Cause, MemberEntry, ProblemEntry},
 };
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -55,7 +55,7 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
 /// Returns the leader's causes, and those of another server that have a different code.
 fn causes(datacenter: &Datacenter) -> Vec<Cause> {
     let [mut causes, other] = [&datacenter.status, &datacenter.follower_status]
-        .map(|status| status.as_ref().map_or_else(Vec::new, StatusResponse::causes_or_problems));
+        .map(|status| status.as_ref().map_or_else(Vec::new, |status| status.causes.clone()));
 
     let known: Vec<String> = causes.iter().flat_map(Cause::codes).map(str::to_owned).collect();
     let has_new_code = |cause: &Cause| cause.codes().iter().any(|code| !known.iter().any(|known| known == code));

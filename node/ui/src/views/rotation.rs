@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use carrack_client::{
-    ca::{CaStatus, DatacenterProgress, RotationEntry},
+    ca::{CaStatus, DatacenterProgress},
     endpoints::READ_CA_STATUS,
 };
 use carrack_server::audit::record::Record;
@@ -86,7 +86,7 @@ fn datacenter_progress(ca: &CaStatus, datacenter: &DatacenterProgress) -> Value 
         None => ca.active_root(),
     };
 
-    let waits = ca.rotation.iter().flat_map(RotationEntry::typed_waits);
+    let waits = ca.rotation.iter().flat_map(|rotation| rotation.wait_details.clone());
     let waits =
         waits.filter(|wait| wait.datacenter.as_ref().unwrap_or(&ca.datacenter) == name).map(|wait| wait.message);
     let following =

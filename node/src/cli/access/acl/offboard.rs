@@ -134,9 +134,9 @@ fn print_outcome(offboarding: &Offboarding, output: &mut Output<'_>) -> Result<(
 
 fn print_limits(offboarding: &Offboarding, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line(&format!(
-        "\nThis does not cover {} without a recorded creator. A token has none if it was created before feature level 6, \
-         or by a token that belongs to no person. carrack also cannot know which secrets the person has seen. Review the \
-         person's other changes in each datacenter with `carrack audit list --actor {}`.",
+        "\nThis does not cover {} without a recorded creator. A token has none if it was created before carrack \
+         recorded creators, or by a token that belongs to no person. carrack also cannot know which secrets the person \
+         has seen. Review the person's other changes in each datacenter with `carrack audit list --actor {}`.",
         counted(offboarding.tokens_without_creator, "token"),
         offboarding.person.account.id,
     ))
@@ -155,8 +155,8 @@ fn check_complete(offboarding: &Offboarding, output: &mut Output<'_>) -> Result<
     let names = names.join(", ");
     let text = if offboarding.offboarded {
         format!(
-            "the person may still have access in {names}. A secondary at feature level 6 applies the offboarding when it \
-             reconnects; then run this command again"
+            "the person may still have access in {names}. A secondary applies the offboarding when it reconnects; \
+             then run this command again"
         )
     } else {
         format!("the plan is incomplete, because it lacks the credentials in {names}")

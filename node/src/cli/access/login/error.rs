@@ -4,8 +4,6 @@ use std::io;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SignInError {
-    #[error("the server or agent does not support OIDC sign-in")]
-    Unsupported,
     #[error("the datacenter {datacenter} has no auth method of type oidc")]
     NoMethod { datacenter: String },
     #[error("no auth method of the datacenter {datacenter} allows the device flow")]
@@ -36,7 +34,6 @@ pub enum SignInError {
 impl SignInError {
     pub(crate) const fn advice(&self) -> &'static str {
         match self {
-            Self::Unsupported => "upgrade it, or pass a token with --token or CARRACK_TOKEN",
             Self::NoMethod { .. } => {
                 "an administrator can create one with `carrack acl auth-method create --type oidc`"
             }

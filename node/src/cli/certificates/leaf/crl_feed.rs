@@ -57,14 +57,7 @@ async fn send_report(
     let service = arguments.service.resolve(client).await?;
     let client = client.in_namespace(service.namespace());
 
-    let response = match client.send(SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local())).await {
-        // A server of release 0.5.0 knows no host IDs.
-        Err(error) if error.is_unknown_field() => {
-            let body = CrlSubscriptionRequest { host: None, ..body };
-            client.send(SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local())).await?
-        }
-        response => response?,
-    };
+    let response = client.send(SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local())).await?;
     Ok(Revision(response.revision))
 }
 

@@ -102,8 +102,6 @@ impl Enforcement {
         let mut enforcement = Self::default();
         match read_datacenter(batches, None, client).await {
             Ok(responses) => enforcement.add_datacenter(batches, responses),
-            // An older release has no subscribers.
-            Err(CliError::Refused { status: 404, .. }) => {}
             Err(error) => enforcement.add_unreached("this datacenter", &error),
         }
         enforcement.datacenters.retain(CrlEnforcement::has_subscribers);

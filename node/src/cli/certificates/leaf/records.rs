@@ -6,10 +6,7 @@ use std::time::Duration;
 use carrack_authority::spiffe::SpiffeId;
 use carrack_client::{
     Preserved,
-    ca::{
-        BulkRevocationRequest, IssuanceEntry, LeafEntry, LeafRevocationRequest, LeafRevocations, LeavesResponse,
-        RevocationEntry, RevokedLeaf,
-    },
+    ca::{BulkRevocationRequest, LeafEntry, LeafRevocationRequest, LeavesResponse, RevocationEntry, RevokedLeaf},
     endpoints::{LIST_LEAVES, LIST_REVOCATIONS, REVOKE_LEAF, REVOKE_LEAVES},
 };
 use carrack_server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
@@ -150,20 +147,16 @@ pub(crate) async fn revoke(
             if !is_identity_in_selected_namespace(&id, client) {
                 return Err(outside_namespace(&id, client));
             }
-            let body = BulkRevocationRequest { spiffe_id: Some(id.clone()), ..BulkRevocationRequest::default() };
-            revoke_all(body, |record| record.identity == id, arguments, client, output).await
+            let body = BulkRevocationRequest { spiffe_id: Some(id), ..BulkRevocationRequest::default() };
+            revoke_all(body, arguments, client, output).await
         }
         (None, None, accessor) => {
-            let grant = format!("token {}", accessor.as_deref().unwrap_or_default());
-            let is_match = |record: &IssuanceEntry| {
-                record.grant == grant && is_identity_in_selected_namespace(&record.identity, client)
-            };
             if let Some(namespace) = client.listed_namespace() {
                 output.note(&format!("this command revokes only certificates in the namespace `{namespace}`"));
             }
 
             let body = BulkRevocationRequest { accessor_id: accessor.clone(), ..BulkRevocationRequest::default() };
-            revoke_all(body, is_match, arguments, client, output).await
+            revoke_all(body, arguments, client, output).await
         }
     }
 }
@@ -234,29 +227,9 @@ async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, clien
     client.send(REVOKE_LEAF.with_body(&body)).await.map(drop)
 }
 
-/// Revokes one by one the certificates in this datacenter's issuance log that satisfy `is_match`. This works below
-/// feature level 4. After an error, the result has the certificates that were revoked before it.
-async fn revoke_each(
-    is_match: impl Fn(&IssuanceEntry) -> bool,
-    reason: &str,
-    client: &Client,
-    result: &mut LeafRevocations,
-) -> Result<(), CliError> {
-    let records = issuance::find(is_match, REVOKED_AT_ONCE_MAX, client).await?;
-    result.is_truncated = records.len() == REVOKED_AT_ONCE_MAX;
-
-    for IssuanceEntry { serial, identity, not_after, .. } in records {
-        write_revocation(&serial, Some(&not_after), reason, client).await?;
-        result.revoked.push(RevokedLeaf { serial_number: serial, identity, not_after });
-    }
-    Ok(())
-}
-
-/// Revokes the unexpired certificates of the identity or token in `body`. `is_match` selects the same certificates, for
-/// servers that cannot do that.
+/// Revokes the unexpired certificates of the identity or token in `body`.
 async fn revoke_all(
     mut body: BulkRevocationRequest,
-    is_match: impl Fn(&IssuanceEntry) -> bool,
     arguments: &LeafRevokeArgs,
     client: &Client,
     output: &mut Output<'_>,
@@ -264,24 +237,7 @@ async fn revoke_all(
     body.reason.clone_from(&arguments.reason);
     body.namespace = client.listed_namespace().map(|namespace| namespace.to_string());
 
-    let mut result = LeafRevocations::default();
-    let mut outcome = Ok(());
-    match client.send(REVOKE_LEAVES.with_body(&body)).await {
-        Ok(response) => result = response.value,
-        // Revoking the certificates one by one would use up the table's reserve.
-        Err(error) if matches!(&error, CliError::Refused { ids, .. } if ids.code.as_deref() == Some("limit_reached")) =>
-        {
-            return Err(error);
-        }
-        Err(CliError::Refused { status: status @ (404 | 405 | 409), text, .. }) => {
-            let text = if status == 409 { &text } else { "a server runs an older release" };
-            output.note(&format!(
-                "searching only this datacenter ({text}); run this command in the other datacenters too"
-            ));
-            outcome = revoke_each(is_match, &arguments.reason, client, &mut result).await;
-        }
-        Err(error) => return Err(error),
-    }
+    let result = client.send(REVOKE_LEAVES.with_body(&body)).await?.value;
 
     for other in &result.unreached_datacenters {
         output.note(&format!(
@@ -291,7 +247,6 @@ async fn revoke_all(
     }
 
     if result.revoked.is_empty() {
-        outcome?;
         let scope = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
         return Err(CliError::usage(
             format!("the searched issuance logs have no unexpired leaf certificate with that identity or token{scope}"),
@@ -304,13 +259,13 @@ async fn revoke_all(
     if output.format() == Format::Json {
         let enforcement = arguments.enforcement(serials, client, output).await;
         output.json(&enforcement.added_to(confirmation.added_to(&result)))?;
-        return outcome.and(enforcement.into_result());
+        return enforcement.into_result();
     }
 
     let row = |leaf: RevokedLeaf| [leaf.serial_number, leaf.identity, leaf.not_after];
     output.table(["Revoked", "Identity", "Valid until"], result.revoked.into_iter().map(row))?;
     confirmation.print(output)?;
-    if result.is_truncated && outcome.is_ok() {
+    if result.is_truncated {
         let text = format!(
             "revoked {REVOKED_AT_ONCE_MAX} certificates, which is the limit for one command, and more may match; \
              run it again, or withdraw their issuers with `carrack ca withdraw --issuer`"
@@ -327,7 +282,7 @@ async fn revoke_all(
 
     let enforcement = arguments.enforcement(serials, client, output).await;
     enforcement.print(output)?;
-    outcome.and(enforcement.into_result())
+    enforcement.into_result()
 }
 
 /// Prints the revoked certificates.

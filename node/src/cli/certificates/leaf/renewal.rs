@@ -202,8 +202,8 @@ impl ServerFeed<'_> {
         })
     }
 
-    /// Returns whether the server reports the current certificate as revoked or due. An error counts as `false`: older
-    /// servers lack the route, and an unreachable server is queried again later.
+    /// Returns whether the server reports the current certificate as revoked or due. An error counts as `false`,
+    /// because an unreachable server is queried again later.
     async fn must_be_replaced(&self) -> bool {
         let Some(current) = &self.current else { return false };
         let response = self.client.send(READ_REVOCATION.request().query("serial", current.serial)).await;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{LeafGetArgs, files_error, host::name_with_host};
 use crate::cli::{client::Client, error::CliError};
 
-/// Interval between reports while the servers refuse them, for example below feature level 5.
+/// Interval between reports while the servers refuse them.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reports after each change and at a fixed interval, until the future is dropped.
@@ -26,7 +26,7 @@ pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, host: 
         let error = send_report(writer, arguments, host, client).await.err();
 
         // The renewal loop already logs that the server is unreachable.
-        let refusal = error.filter(|error| matches!(error, CliError::Refused { status: 400..429 | 501, .. }));
+        let refusal = error.filter(|error| matches!(error, CliError::Refused { status: 400..429, .. }));
         if let Some(error) = refusal.as_ref().filter(|_| !was_refused) {
             let error = format_chain(error);
             tracing::info!(%error, "the server does not track this program, so rotations do not wait for its reloads");
@@ -68,12 +68,5 @@ async fn send_report(
     let service = arguments.service.resolve(client).await?;
     let client = client.in_namespace(service.namespace());
 
-    match client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await {
-        // A server of release 0.5.0 tracks only the roots.
-        Err(error) if error.is_unknown_field() => {
-            let body = ProgramReportRequest { presented_issuers: Vec::new(), host: None, ..body };
-            client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await.map(drop)
-        }
-        result => result.map(drop),
-    }
+    client.send(REPORT_PROGRAM.with_body(&body).variable(service.local())).await.map(drop)
 }

@@ -53,7 +53,7 @@ pub struct SwitchoverArguments {
     #[arg(long, conflicts_with = "abandon")]
     auth_methods: bool,
     /// Cancel an unfinished switchover, and lift the freeze of global writes. After the fencing, this needs
-    /// feature level 6, and a target that is reachable and not promoted yet
+    /// a target that is reachable and not promoted yet
     #[arg(long, conflicts_with = "plan")]
     abandon: bool,
     /// How long to wait for each step
@@ -204,13 +204,7 @@ impl Steps<'_> {
         }
 
         let body = PrimaryStepRequest { copies_auth_methods, ..self.primary_step(PrimaryStep::Plan) };
-        let plan = match self.client.send(STEP_SWITCHOVER_PRIMARY.with_body(&body).query("dc", self.from)).await {
-            Err(error) if error.is_unknown_field() => {
-                output.warning("the primary runs an older release, which cannot check that the backup has its current auth methods");
-                self.client.send(self.in_primary(PrimaryStep::Plan)).await?.value
-            }
-            result => result?.value,
-        };
+        let plan = self.client.send(STEP_SWITCHOVER_PRIMARY.with_body(&body).query("dc", self.from)).await?.value;
         self.client.send(self.in_target(TargetStep::Plan)).await?;
 
         let from = self.from;

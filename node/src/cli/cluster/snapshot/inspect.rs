@@ -94,8 +94,8 @@ pub(super) fn read_recovery_key(path: &Path) -> Result<Vec<SealingIdentity>, Cli
 /// Returns a warning if the backup has recovery recipients but no succession key.
 pub(super) fn succession_warning(state: &State) -> Option<String> {
     (state.roots().succession_key().is_none() && state.cluster().recovery_recipients().next().is_some()).then(|| {
-        "the backup has no succession key, which needs feature level 3. After a recovery, returning servers are not \
-         fenced, and peers need new tokens if the server CA was rotated after the backup"
+        "the backup has no succession key. After a recovery, returning servers are not fenced, and peers need new \
+         tokens if the server CA was rotated after the backup"
             .into()
     })
 }

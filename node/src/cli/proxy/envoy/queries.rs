@@ -32,7 +32,7 @@ impl ReadableQueries {
             let listed = client.send(LIST_QUERIES.request()).await?.value;
             let datacenter = client.send(READ_AGENT_SELF.request()).await?.value.config.datacenter;
 
-            // Servers below feature level 6 have neither kind of query, and no route that expands one.
+            // Only the server can expand a template or `NearestN`.
             let is_basic = |entry: &QueryEntry| entry.template.is_none() && entry.service.failover.nearest_n == 0;
             let (mut entries, expandable): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_basic);
 

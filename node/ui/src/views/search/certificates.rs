@@ -89,7 +89,7 @@ pub(crate) fn id_filters(term: &SearchTerm) -> Vec<LeafFilter> {
     let mut filters = Vec::from_iter(term.serial.iter().flat_map(SerialTerm::leaf_filters));
     filters.extend(term.short_accessor().map(|digits| ("accessor-prefix", digits.to_owned())));
     filters.extend(term.spiffe_id.as_ref().map(|id| match &id.path {
-        // This parameter uses an index, and older servers support it.
+        // This parameter uses an index.
         SpiffePath::Service { service, .. } => ("service", format!("{}/{}", service.namespace(), service.local())),
         _ => ("spiffe-id", id.to_string()),
     }));
