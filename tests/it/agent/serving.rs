@@ -262,6 +262,15 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
     assert_eq!((wrong.status, wrong.header("allow")), (405, Some("POST, PUT")));
 }
 
+/// Returns the revision of the trust bundle, if every server has acknowledged it.
+fn acknowledged(cluster: &Cluster) -> Result<u64, String> {
+    let bundle = cluster.any().status(&cluster.token)?["Bundle"].clone();
+    let all = bundle["Servers"].as_array().cloned().unwrap_or_default();
+    let is_done = !all.is_empty() && all.iter().all(|server| server["Acknowledged"] == bundle["Revision"]);
+    wait::holds(is_done, || bundle.to_string())
+        .map(|()| bundle["Revision"].as_u64().expect("the trust bundle has no revision"))
+}
+
 /// A server acknowledges a trust bundle once all its agents have applied it. The status lists the agents that have not.
 #[test]
 fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
@@ -270,13 +279,6 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     let _running_agent = Agent::join(&cluster, "n1", directory.path());
     let mut paused_agent = Agent::join(&cluster, "n2", directory.path());
     let token = cluster.token.clone();
-    let acknowledged = |cluster: &Cluster| {
-        let bundle = cluster.any().status(&token)?["Bundle"].clone();
-        let all = bundle["Servers"].as_array().cloned().unwrap_or_default();
-        let is_done = !all.is_empty() && all.iter().all(|server| server["Acknowledged"] == bundle["Revision"]);
-        wait::holds(is_done, || bundle.to_string())
-            .map(|()| bundle["Revision"].as_u64().expect("the trust bundle has no revision"))
-    };
     wait::until("the first bundle to be acknowledged", || acknowledged(&cluster).map(drop));
     let first = acknowledged(&cluster).expect("the trust bundle was not acknowledged");
 
@@ -300,6 +302,31 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     assert!(acknowledged(&cluster).expect("the trust bundle was not acknowledged") > first);
     let output = cluster.any().command(&token, &["status"]).run().expect_output();
     assert!(output.contains("every connected agent has it") && !output.contains("have not applied"), "{output}");
+}
+
+#[test]
+fn no_server_acknowledges_a_bundle_that_the_agent_of_a_removed_server_lacks() {
+    let mut cluster = Cluster::form(1);
+    let directory = TempDir::new().expect("failed to create a temporary directory");
+    let mut agent = Agent::join(&cluster, "n1", directory.path());
+    cluster.add("b");
+    wait::until("the agent of server a to have the bundle", || acknowledged(&cluster));
+
+    agent.pause();
+    cluster.servers[1].carrack(&cluster.token, &["members", "remove", "a"]).expect_output();
+    cluster.servers.remove(0).stop();
+
+    // A new server changes the bundle. An acknowledgement takes fewer steps than that server's issuer.
+    cluster.add("c");
+    cluster.wait_until_all_issue();
+    let status = cluster.any().status(&cluster.token).expect("failed to read the status");
+    let bundle = &status["Bundle"];
+    let servers = bundle["Servers"].as_array().expect("the trust bundle has no servers");
+    assert_eq!(servers.len(), 2, "{bundle}");
+    assert!(servers.iter().all(|server| server["Acknowledged"] != bundle["Revision"]), "{bundle}");
+
+    agent.resume();
+    wait::until("the agent to get the bundle from another server", || acknowledged(&cluster));
 }
 
 /// After an issuer is revoked, the agent renews its leaves under another issuer and denies clients that present the old

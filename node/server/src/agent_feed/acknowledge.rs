@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    id::{Digest, Revision},
+    id::{Digest, NodeId, Revision},
     plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge, awaits_every_agent},
     roots::{party::PartyId, root::Ca},
     spiffe::Name,
@@ -27,17 +27,18 @@ const DEBOUNCE_MIN: Duration = Duration::from_millis(20);
 const DEBOUNCE_PER_AGENT: Duration = Duration::from_micros(10);
 /// Delay before retrying a failed acknowledgement.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Interval at which a restarted server queries the other servers about the agents that have not reconnected to it.
+/// Interval at which a server queries the other servers about the agents that may have lost their server.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between checks while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The parts of the replicated state that determine whether this server must acknowledge a trust bundle.
-const WATCHED: [WatchKey; 5] = [
+const WATCHED: [WatchKey; 6] = [
     WatchKey::Roots(Ca::Mesh),
     WatchKey::Roots(Ca::Server),
     WatchKey::RevokedIssuers,
     WatchKey::Acknowledgements,
     WatchKey::Agents,
+    WatchKey::Members,
 ];
 
 /// The timers of the acknowledgement loop. They are not persisted across restarts.
@@ -46,12 +47,28 @@ struct AckTimers {
     newest: (Revision, Instant),
     /// The time at which lagging agents were last reported.
     reported: Option<Instant>,
-    /// Until this time, agents that were connected before this server restarted may still be live.
+    /// Until this time, agents may be live although no server counts them, because this server has restarted or another
+    /// one has been removed.
     unknown_until: Instant,
-    /// Until then, the agents that have reported the newest bundle to any server.
+    /// The removed servers, as of the last check.
+    removed_servers: Vec<NodeId>,
+    /// The agents that have reported the newest bundle to any server.
     holders: BTreeSet<Digest>,
     /// The earliest time for the next query about the other agents.
     query_at: Instant,
+}
+
+impl AckTimers {
+    /// Starts a grace period after a server's removal, during which its agents can move to the remaining servers. The
+    /// period starts when this server sees the removal, because cluster time may have jumped since.
+    fn observe_removals(&mut self, state: &State) {
+        let removed = || state.cluster().removed_members().map(|removed| removed.node);
+
+        if removed().ne(self.removed_servers.iter().copied()) {
+            self.removed_servers = removed().collect();
+            self.unknown_until = Instant::now() + disconnect_grace();
+        }
+    }
 }
 
 /// Acknowledges trust bundles until the server stops. `is_first` is true on this server's very first start.
@@ -61,7 +78,8 @@ pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
     let unknown_until = if is_first { now } else { now + disconnect_grace() };
     let newest = (Revision::default(), now);
     let holders = BTreeSet::new();
-    let mut timers = AckTimers { newest, reported: None, unknown_until, holders, query_at: now };
+    let mut timers =
+        AckTimers { newest, reported: None, unknown_until, removed_servers: Vec::new(), holders, query_at: now };
 
     let work = async {
         loop {
@@ -90,6 +108,7 @@ async fn acknowledge_or_wait(context: &ServerContext, timers: &mut AckTimers) ->
         timers.newest = (newest, Instant::now());
         timers.holders.clear();
     }
+    timers.observe_removals(&state);
 
     let is_unacknowledged = state.roots().acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
     let awaits_all = awaits_every_agent(&state);
