@@ -31,7 +31,7 @@ pub struct InjectArgs {
     /// Kubernetes auth method with which pods log in
     #[arg(long, value_name = "NAME", default_value = DEFAULT_AUTH_METHOD)]
     auth_method: String,
-    /// Audience of the agent's token, as in the servers' inject.token_audience; empty for servers before 0.6.0
+    /// Audience of the agent's token, as in the servers' inject.token_audience; empty for the Kubernetes API's
     #[arg(long, value_name = "AUDIENCE", default_value = DEFAULT_TOKEN_AUDIENCE)]
     token_audience: String,
     /// Form of the service names that the auth method's binding rule grants
