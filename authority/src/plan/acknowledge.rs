@@ -7,7 +7,6 @@ use crate::{
     State,
     cluster::agent::{LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
-    levels::AGENT_BUNDLE_QUERIES,
     roots::root::RootPhase,
     spiffe::Name,
 };
@@ -62,7 +61,6 @@ pub fn awaits_every_agent(state: &State) -> bool {
     roots.active().is_some_and(|root| root.material.is_key_lost())
         && roots.roots.values().any(|root| root.phase == RootPhase::Prepared)
         && state.roots().pending_activation().is_none()
-        && state.cluster().supports(AGENT_BUNDLE_QUERIES)
 }
 
 /// Plans the server's next report of which trust bundle its agents use.

@@ -4,8 +4,6 @@
 use crate::{
     State,
     id::{KeyId, NodeId, Revision},
-    issuance::issuer::IssuerPhase,
-    levels::EXPOSURE,
     revocation::{REVOKED_ISSUERS_MAX, compromise::CompromisedServer, exposure::RemovedDatacenter},
     roots::{
         root::{Root, RootPhase},
@@ -62,7 +60,7 @@ pub enum CompromiseBlocker {
 /// Plans the next step in the response to the compromised `server`.
 pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
     let is_own = state.cluster().identity().is_some_and(|cluster| cluster.datacenter == server.datacenter);
-    if let Some(issuer) = issuers_to_revoke(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
+    if let Some(issuer) = issuers_to_revoke(state, server).into_iter().find(|id| !is_revoked(state, id)) {
         return CompromiseStep::RevokeIssuer(issuer);
     }
 
@@ -155,27 +153,16 @@ fn is_revoked(state: &State, issuer: &KeyId) -> bool {
 }
 
 /// Returns the server's issuers that the leader must revoke.
-fn issuers_to_revoke(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<KeyId> {
-    if state.cluster().supports(EXPOSURE) {
-        // A full table must not block the replacement of the roots, which also makes these issuers invalid.
-        let may_revoke =
-            state.cluster().primary().is_none() && state.revocation().revoked_issuers().count() < REVOKED_ISSUERS_MAX;
-        let trusted = state.trusted_issuers().into_iter().filter(|_| may_revoke);
-        return trusted
-            .filter(|issuer| issuer.datacenter == server.datacenter && issuer.node == server.node)
-            .map(|issuer| issuer.id)
-            .collect();
+fn issuers_to_revoke(state: &State, server: &CompromisedServer) -> Vec<KeyId> {
+    // A full table must not block the replacement of the roots, which also makes these issuers invalid.
+    if state.cluster().primary().is_some() || state.revocation().revoked_issuers().count() >= REVOKED_ISSUERS_MAX {
+        return Vec::new();
     }
 
-    if is_own {
-        let own =
-            state.issuance().issuers().filter(|issuer| issuer.node == server.node && issuer.phase == IssuerPhase::Live);
-        return own.map(|issuer| issuer.id).collect();
-    }
-
-    let remote = state
-        .issuance()
-        .remote_issuers()
-        .filter(|issuer| issuer.datacenter == server.datacenter && issuer.node == server.node);
-    remote.map(|issuer| issuer.id).collect()
+    state
+        .trusted_issuers()
+        .into_iter()
+        .filter(|issuer| issuer.datacenter == server.datacenter && issuer.node == server.node)
+        .map(|issuer| issuer.id)
+        .collect()
 }

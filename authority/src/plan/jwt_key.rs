@@ -4,7 +4,6 @@ use crate::{
     State,
     id::{KeyId, NodeId},
     issuance::trust::{JWT_KEY_SIGNING_PERIOD, KEYS_PER_SERVER_MAX},
-    levels::TRUST,
     time::Timestamp,
 };
 
@@ -18,11 +17,7 @@ pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, has_key: impl
     // In a secondary, wait for an issuer, which proves that the primary knows this server. Issuer and key requests also
     // share a rate limit in the primary.
     let is_known = state.cluster().primary().is_none() || state.issuance().issuers().any(|issuer| issuer.node == node);
-    if !state.cluster().supports(TRUST)
-        || !is_member
-        || !is_known
-        || state.revocation().check_may_publish_jwt_key(datacenter, node).is_err()
-    {
+    if !is_member || !is_known || state.revocation().check_may_publish_jwt_key(datacenter, node).is_err() {
         return false;
     }
 

@@ -6,7 +6,6 @@ use super::sign_crl::{is_withdrawn, unlisted_revocations};
 use crate::{
     Command, State,
     issuance::IssuanceRecord,
-    levels::LEAF_REVOCATIONS,
     revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
     time::Timestamp,
     x509::crl::CRL_ENTRIES_MAX,
@@ -20,7 +19,7 @@ pub fn unrevoked_leaves(state: &State) -> Vec<&IssuanceRecord> {
     let log = state.issuance().log();
     let deleted: BTreeSet<_> =
         state.access().deleted_namespaces().filter(|name| log.count_in_namespace(name) > 0).collect();
-    if deleted.is_empty() || !state.cluster().supports(LEAF_REVOCATIONS) {
+    if deleted.is_empty() {
         return Vec::new();
     }
 
@@ -80,7 +79,8 @@ pub fn plan(state: &State, now: Timestamp) -> (Vec<(&str, Command)>, Option<Time
         };
 
         match deletion.free_at {
-            // Below feature level 5, `free_at` ignores the leaves from before a reduction of `LeafCertTTL`.
+            // A `free_at` that was stored below feature level 5 ignores the leaves from before a reduction of
+            // `LeafCertTTL`.
             Some(free_at) if free_at <= now && state.issuance().log().count_in_namespace(role.namespace()) > 0 => {}
             Some(free_at) if free_at <= now => commands.push((role.namespace(), Command::DeleteRole { role: role.id })),
             Some(free_at) => recheck_at = Some(recheck_at.map_or(free_at, |other| other.min(free_at))),

@@ -17,8 +17,8 @@ use crate::{
 /// Returns how long a rotation waits for federated trust domains (partners) to fetch its new root, which has been
 /// visible since `since`. Returns `None` if it does not wait.
 ///
-/// `own_hint` is this server's bundle refresh hint if partners poll it. Below feature level 3, it is the only hint that
-/// the server knows.
+/// `own_hint` is this server's bundle refresh hint if partners poll it. The state lacks it until the server has
+/// announced it.
 pub fn partner_wait(
     state: &State,
     cause: RotationCause,

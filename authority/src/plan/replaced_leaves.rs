@@ -11,7 +11,6 @@ use crate::{
     cluster::agent::{Agent, SIDECAR_META_KEY},
     id::Serial,
     issuance::{Grant, HolderId, IssuanceRecord},
-    levels::RELEASED_LEAVES,
     time::Timestamp,
 };
 
@@ -20,10 +19,6 @@ const DELIVERY_ALLOWANCE: Duration = Duration::from_secs(2);
 
 /// Returns the leaves to release. `is_cloned` selects the agents whose leaves may belong to two hosts.
 pub fn replaced_leaves(state: &State, now: Timestamp, is_cloned: impl Fn(&Agent) -> bool) -> Vec<Serial> {
-    if !state.cluster().supports(RELEASED_LEAVES) {
-        return Vec::new();
-    }
-
     // The description and the attributes of a login identify the program, and the holder of a leaf identifies its host.
     let mut by_program: BTreeMap<_, Vec<(&Token, &IssuanceRecord)>> = BTreeMap::new();
     let acl = state.access().acl();

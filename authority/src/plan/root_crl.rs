@@ -44,11 +44,7 @@ pub fn next_root_crl(state: &State, root: &Root, now: Timestamp) -> Result<Optio
     let wall_time = state.cluster().clock().to_wall_time(now);
     let previous = state.revocation().crls().find(&root.material.id).map(|record| &record.crl);
 
-    // An older release refuses a root's CRL that has entries.
-    let mut entries = RevokedSerials::new();
-    if state.require_issuer_withdrawals().is_ok() {
-        entries.extend(unlisted_issuers(state, &root.material.id).into_values());
-    }
+    let mut entries: RevokedSerials = unlisted_issuers(state, &root.material.id).into_values().collect();
 
     let is_due = !entries.is_empty() || previous.is_none_or(|previous| is_postdated(previous, wall_time));
     if !is_due || root.material.not_after <= now {

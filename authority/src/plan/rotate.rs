@@ -6,7 +6,6 @@ use crate::{
     State,
     id::{KeyId, Revision},
     key::KeyKind,
-    levels::{CLOCKS, EXPOSURE, ROTATION_SETTINGS},
     recovery::takeover::LostServers,
     roots::{
         root::{Root, RootPhase},
@@ -149,7 +148,7 @@ pub fn schedule_blocker(state: &State) -> Option<ScheduleBlocker> {
 }
 
 fn takeover_schedule_blocker(state: &State, active: &Root) -> Option<ScheduleBlocker> {
-    if !state.cluster().supports(ROTATION_SETTINGS) || state.cluster().primary().is_some() {
+    if state.cluster().primary().is_some() {
         return None;
     }
     if active.material.is_key_lost() {
@@ -175,8 +174,7 @@ fn root_schedule_blocker(active: &Root) -> Option<ScheduleBlocker> {
 /// Returns whether the leader replaces the active root because it cross-signed a revoked root. Only an operator
 /// replaces a root that an operator has supplied, because verifiers outside the mesh may trust only that root.
 pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
-    state.cluster().supports(EXPOSURE)
-        && state.roots().revoked_root_behind(state.cluster(), &active.material.id).is_some()
+    state.roots().revoked_root_behind(state.cluster(), &active.material.id).is_some()
         // A compromised root is replaced without cross-signing, by the compromise response.
         && !state.is_root_compromised(active)
         && is_generated(&active.material)
@@ -188,8 +186,7 @@ pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
 pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let active = state.roots().mesh().active()?;
     // Use the servers' clocks, because they match what verifiers see.
-    let is_postdated =
-        state.cluster().supports(CLOCKS) && active.material.not_before > state.cluster().clock().to_wall_time(now);
+    let is_postdated = active.material.not_before > state.cluster().clock().to_wall_time(now);
     let has_expired = active.material.not_after <= now;
 
     // Do not start a rotation based on a cluster time that may be wrong.

@@ -7,7 +7,6 @@ use std::{collections::BTreeSet, time::Duration};
 use crate::{
     State,
     id::{KeyId, NodeId, Revision},
-    levels::{SERVER_CA, TAKEOVER},
     roots::{
         root::{NewRoot, RootPhase},
         rotation::EXPIRY_PERCENT,
@@ -49,9 +48,7 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
     let roots = state.roots().server();
     // Do nothing while the clocks may be wrong: a new root could be dated in the future, and a root that looks expired
     // may still be valid.
-    let active = roots
-        .active()
-        .filter(|_| state.cluster().supports(SERVER_CA) && !state.cluster().clock().is_unreliable(now))?;
+    let active = roots.active().filter(|_| !state.cluster().clock().is_unreliable(now))?;
 
     let is_unused = |root: &KeyId| {
         let present = state.cluster().members().filter(|member| !absent.contains(&member.node));
@@ -76,9 +73,7 @@ fn is_due(root: &NewRoot, now: Timestamp) -> bool {
 
 /// Returns whether the datacenter has recovery recipients, but no succession key for them yet.
 pub fn lacks_succession_key(state: &State) -> bool {
-    state.cluster().supports(TAKEOVER)
-        && state.cluster().recovery_recipients().next().is_some()
-        && state.roots().succession_key().is_none()
+    state.cluster().recovery_recipients().next().is_some() && state.roots().succession_key().is_none()
 }
 
 /// Returns whether the leader must generate a succession key.

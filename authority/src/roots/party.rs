@@ -47,7 +47,7 @@ pub struct LoadedTrust {
     pub trusted_by_any: BTreeSet<KeyId>,
     /// The roots of the leaves that the programs may present.
     pub presented: BTreeSet<KeyId>,
-    /// The roots of the leaves that the party still renews, or `None` if its release does not report them.
+    /// The roots of the leaves that the party still renews, or `None` if it has not reported them.
     pub renewed: Option<BTreeSet<KeyId>>,
     /// Whether the party authorizes connections, and therefore enforces the revocation of leaves.
     pub authorizes: bool,

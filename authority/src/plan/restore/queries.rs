@@ -1,7 +1,7 @@
 //! Plans the restore of prepared queries.
 
 use super::{Planner, records::Restorable};
-use crate::{catalog::PreparedQuery, levels::CATALOG};
+use crate::catalog::PreparedQuery;
 
 impl Planner<'_> {
     pub(super) fn queries(&mut self) {
@@ -9,9 +9,9 @@ impl Planner<'_> {
         let backup = self.backup;
 
         // Such a backup could not contain queries, and deleting all of them would break their proxies.
-        if !backup.cluster().supports(CATALOG) {
+        if !backup.can_store_queries() {
             for query in current.queries() {
-                let reason = format!("the backup predates feature level {CATALOG}, which added prepared queries");
+                let reason = "the backup comes from a release without prepared queries".to_owned();
                 self.skip(PreparedQuery::KIND, query.label(), reason);
             }
             return;

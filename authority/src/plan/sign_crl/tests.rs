@@ -7,7 +7,6 @@ use crate::{
     Entry,
     id::{NodeId, Revision},
     issuance::issuer::IssuerPhase,
-    levels::CRLS,
     revocation::{
         Revocation,
         crl::{CrlRecord, CrlStateRecord},
@@ -58,7 +57,7 @@ fn next(listed: RevokedSerials, revoked: RevokedSerials, now: Timestamp) -> Opti
         datacenter: Name::parse("datacenter", "dc1").unwrap(),
         trust_domain: "example.org".parse().unwrap(),
         recovery: None,
-        feature_level: CRLS,
+        feature_level: crate::id::FeatureLevel::SUPPORTED,
         is_halted: false,
     }));
     let state = State::from_records(empty.to_records().chain([cluster]).chain(records).chain(revocations)).unwrap();

@@ -6,7 +6,6 @@ use super::{Detail, PartyKind, PartyList, Urgency, Wait, WaitKind, Waits, urgenc
 use crate::{
     cluster::member::Member,
     id::KeyId,
-    levels::LOADED_TRUST,
     plan::{acknowledge::awaits_every_agent, partner_wait::wait_ends_at},
     roots::{
         mesh::OutdatedMesh,
@@ -181,7 +180,7 @@ impl<'a> Waits<'a> {
         }
 
         let waits = self.for_receipts();
-        let agents = if waits.urgency == Urgency::Emergency && self.state.cluster().supports(LOADED_TRUST) {
+        let agents = if waits.urgency == Urgency::Emergency {
             // A server's acknowledgement also waits for the agents that have recently disconnected.
             let behind = self.verifiers_behind(|party| {
                 matches!(party.id, PartyId::Agent(_)) && self.awaits(party) && !party.trust.trusted_by_any.contains(&id)

@@ -8,7 +8,6 @@ use std::{
 use super::{PartyKind, PartyList, Wait, WaitKind, Waits};
 use crate::{
     id::KeyId,
-    levels::LOADED_TRUST,
     revocation::tombstone::Withdrawn,
     roots::{
         mesh::MeshKind,
@@ -181,9 +180,7 @@ impl Waits<'_> {
     /// Compares the roots in a secondary's last report with the primary's. It has no lease, because it keeps issuing.
     fn for_outdated_secondary(&self, name: &Name) -> Vec<Wait> {
         let roots = self.state.roots();
-        // Below this level, the time of a removal is unknown.
-        let report = roots.progress_of(name).filter(|_| self.state.cluster().supports(LOADED_TRUST));
-        let Some(report) = report else { return Vec::new() };
+        let Some(report) = roots.progress_of(name) else { return Vec::new() };
         let trusted: Vec<_> = report.progress.roots.iter().map(|progress| progress.root).collect();
 
         let open = |kind, root: KeyId, since| {

@@ -1,19 +1,15 @@
 //! The waits of a retired root: for the renewal of its certificates, and for its removal from the trust bundle.
 
-use std::{cell::OnceCell, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Detail, PartyKind, PartyList, Urgency, Wait, WaitKind, WaitState, Waits};
 use crate::{
-    State,
-    access::{acl::AccessorId, login::UNIX},
     id::KeyId,
     issuance::{Grant, HolderId, Issuance, IssuanceRecord},
-    levels::{LOADED_TRUST, readers::Reader},
     roots::{
         party::PartyId,
         root::{Root, RootPhase},
     },
-    spiffe::Name,
     state::RootDependency,
     time::Timestamp,
 };
@@ -40,7 +36,6 @@ pub enum Renewal {
 struct Renewals<'a> {
     waits: Waits<'a>,
     root: KeyId,
-    replaced_logins: OnceCell<BTreeSet<AccessorId>>,
 }
 
 impl Renewals<'_> {
@@ -63,20 +58,11 @@ impl Renewals<'_> {
         }
 
         let is_renewed = match (&*leaf.grant, party.and_then(|party| party.trust.renewed.as_ref())) {
-            (Grant::Agent(_), _) => true,
+            // Until a holder's first report, it is expected to renew all of its certificates.
+            (Grant::Agent(_), _) | (_, None) => true,
             (_, Some(roots)) => roots.contains(&self.root),
-            (Grant::Token(token), None) => self.is_token_in_use(*token),
-            (_, None) => true,
         };
         if is_renewed { Renewal::Awaited(holder) } else { Renewal::Abandoned }
-    }
-
-    /// Decides for a holder of an older release, which does not report the certificates that it renews.
-    fn is_token_in_use(&self, token: AccessorId) -> bool {
-        let Waits { state, now, .. } = self.waits;
-
-        state.access().acl().token(token, now).is_some()
-            && !self.replaced_logins.get_or_init(|| replaced_socket_logins(state)).contains(&token)
     }
 }
 
@@ -109,7 +95,7 @@ impl<'a> Waits<'a> {
         root: KeyId,
         records: I,
     ) -> impl Iterator<Item = (&'a Issuance, Renewal)> + use<'a, I> {
-        let renewals = Renewals { waits: *self, root, replaced_logins: OnceCell::new() };
+        let renewals = Renewals { waits: *self, root };
         let classified = records.map(move |record| (&record.issuance, renewals.classify(&record.issuance)));
 
         let mut awaited = 0;
@@ -154,13 +140,8 @@ impl<'a> Waits<'a> {
         // A secondary applies the deadline itself, and then acknowledges the root.
         for secondary in self.state.federation().datacenters().filter(|other| self.is_reachable(&other.name)) {
             let Some(report) = self.state.roots().progress_of(&secondary.name) else { continue };
-            let reports_loads =
-                self.state.cluster().level_of(&Reader::Datacenter(secondary.name.clone(), secondary.cluster))
-                    >= LOADED_TRUST;
 
-            if reports_loads
-                && report.progress.for_root(&root.material.id).is_some_and(|progress| !progress.is_acknowledged)
-            {
+            if report.progress.for_root(&root.material.id).is_some_and(|progress| !progress.is_acknowledged) {
                 let parties = self.list_datacenter(&secondary.name);
                 waits.push(self.open(WaitKind::LeafLoad, Some(root.material.id), parties, report.received_at));
             }
@@ -238,16 +219,4 @@ impl<'a> Waits<'a> {
         });
         waits.collect()
     }
-}
-
-/// Returns the tokens that were replaced when a program logged in again at an agent's socket. An agent keeps these
-/// tokens in memory, so after a restart it never renews their certificates. A token's description identifies the node
-/// and the program.
-fn replaced_socket_logins(state: &State) -> BTreeSet<AccessorId> {
-    let is_unix = |name: &Name| state.access().logins().method(name).is_some_and(|method| method.kind == UNIX);
-    let mut logins: Vec<_> =
-        state.access().acl().tokens().filter(|token| token.auth_method.as_ref().is_some_and(is_unix)).collect();
-
-    logins.sort_by_key(|token| (&token.description, token.created));
-    logins.windows(2).filter(|pair| pair[0].description == pair[1].description).map(|pair| pair[0].accessor).collect()
 }

@@ -9,7 +9,6 @@ use crate::{
         HolderId, IssuanceRecord,
         issuer::{Issuer, IssuerPhase},
     },
-    levels::{PARTY_DETAILS, readers::Reader},
     roots::party::{PartyId, PartyRecord},
     time::Timestamp,
 };
@@ -107,19 +106,11 @@ impl<'a> Waits<'a> {
         waits.map(|wait| Wait { state: WaitState::NotBlocking, ..wait }).collect()
     }
 
-    /// A party that does not report its issuers gets the whole time that a reload can take.
+    /// A program always has a certificate. If it has reported no issuer, it gets the whole time that a reload can take.
     fn may_present(&self, party: &PartyRecord, issuer: &KeyId) -> bool {
-        let cluster = self.state.cluster();
         let presented: Vec<_> = self.state.roots().parties().presented_issuers(&party.id).collect();
 
-        let reports_issuers = match &party.id {
-            PartyId::Agent(name) if let Some(agent) = cluster.agent(name) => {
-                cluster.supports(PARTY_DETAILS) && cluster.level_of(&Reader::Agent(agent.public_key)) >= PARTY_DETAILS
-            }
-            // A program always has a certificate.
-            PartyId::Program(_) => !presented.is_empty(),
-            _ => true,
-        };
-        !reports_issuers || presented.contains(&issuer)
+        let is_unreported = matches!(party.id, PartyId::Program(_)) && presented.is_empty();
+        is_unreported || presented.contains(&issuer)
     }
 }
