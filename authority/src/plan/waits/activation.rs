@@ -175,12 +175,17 @@ impl<'a> Waits<'a> {
 
         let servers: Vec<_> =
             self.present_servers().filter(|server| !roots.has_acknowledged(server.node, root)).collect();
-        if servers.is_empty() {
+
+        // The other servers may have acknowledged the root before the removal, so no report covers the removed one's
+        // agents.
+        let has_lost_server =
+            self.state.cluster().removed_members().any(|server| server.removed_at >= root.phase_since);
+        if servers.is_empty() && !has_lost_server {
             return None;
         }
 
         let waits = self.for_receipts();
-        let agents = if waits.urgency == Urgency::Emergency {
+        let agents = if waits.urgency == Urgency::Emergency || servers.is_empty() {
             // A server's acknowledgement also waits for the agents that have recently disconnected.
             let behind = self.verifiers_behind(|party| {
                 matches!(party.id, PartyId::Agent(_)) && self.awaits(party) && !party.trust.trusted_by_any.contains(&id)
