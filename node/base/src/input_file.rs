@@ -1,6 +1,6 @@
 //! Size-limited reader for every file that a user or another program supplies.
 //!
-//! It accepts UTF-8 and UTF-16, with or without a byte order mark (BOM), and converts CRLF and CR line endings to LF.
+//! It accepts UTF-8, and UTF-16 with a byte order mark (BOM), and converts CRLF and CR line endings to LF.
 //! Any file may hold a secret, so buffers are zeroized and errors never quote the contents.
 
 use std::{
@@ -9,9 +9,14 @@ use std::{
     path::Path,
 };
 
+use encoding_rs::{DecoderResult, UTF_8};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use zeroize::Zeroizing;
 
 use crate::file_worker;
+
+/// The remedy for input that is not text in a supported encoding.
+pub const ENCODING_ADVICE: &str = "save it as UTF-8, or as UTF-16 with a byte order mark (BOM)";
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Size of the read buffer. Most tokens, keys and certificates fit into a single read.
@@ -77,51 +82,57 @@ fn append(bytes: &mut Zeroizing<Vec<u8>>, chunk: &[u8], bytes_max: usize) -> io:
 
 /// Decodes text and normalizes its line endings. Fails with [`ErrorKind::InvalidData`] on binary data.
 pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
-    // Without a BOM, the zero byte of an initial ASCII character identifies UTF-16 and its byte order.
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=u8::MAX, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] => decode_utf16(bytes, u16::from_be_bytes),
-        _ => str::from_utf8(bytes).ok().and_then(normalize_utf8),
-    };
-    text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 or UTF-16 text; save it as UTF-8"))
-}
-
-fn normalize_utf8(text: &str) -> Option<Zeroizing<String>> {
-    // Most files need no change, and a search for one character is much faster than rewriting them.
-    if !['\0', '\r', BYTE_ORDER_MARK].into_iter().any(|character| text.contains(character)) {
-        return Some(Zeroizing::new(text.to_owned()));
-    }
-
-    normalize(text.chars().map(Some), text.len())
-}
-
-fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<String>> {
-    // `echo >> FILE` appends a one-byte newline. Any other odd byte means that the file is truncated.
-    let (pairs, [] | [b'\n']) = bytes.as_chunks::<2>() else { return None };
-    let characters = char::decode_utf16(pairs.iter().copied().map(to_unit)).map(Result::ok);
-    // A UTF-16 code unit takes at most three bytes in UTF-8.
-    normalize(characters, pairs.len() * 3)
-}
-
-/// Strips byte order marks and converts line endings to LF. `capacity` must hold the whole result, because a
-/// reallocation would leave a copy that is not zeroized.
-fn normalize(characters: impl Iterator<Item = Option<char>>, capacity: usize) -> Option<Zeroizing<String>> {
+    // The decoder removes a BOM and switches to the encoding that it names. It never reallocates the buffer.
+    let mut decoder = UTF_8.new_decoder();
+    let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len()).ok_or(ErrorKind::OutOfMemory)?;
     let mut text = Zeroizing::new(String::with_capacity(capacity));
-    let mut follows_cr = false;
+    let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
 
-    for character in characters {
-        match character? {
-            '\0' => return None,
-            '\r' => text.push('\n'),
-            '\n' if follows_cr => {}
-            // Concatenated files, such as a CA bundle, have a BOM at the start of each part.
-            BYTE_ORDER_MARK if text.is_empty() || text.ends_with('\n') => {}
-            other => text.push(other),
-        }
-        follows_cr = character == Some('\r');
+    if text.contains('\0') {
+        return Err(nul_error());
+    }
+    if result != DecoderResult::InputEmpty {
+        return Err(encoding_error("an invalid byte sequence"));
     }
 
-    Some(text)
+    // Most files need no change, and a search for one character is much faster than rewriting them.
+    if text.contains('\r') || text.contains(BYTE_ORDER_MARK) { Ok(normalize(&text)) } else { Ok(text) }
+}
+
+/// Converts a stream that is too large for [`decode`] to UTF-8. The stream must not hold a secret. It is not validated,
+/// and its line endings are kept.
+pub fn decode_stream(source: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().strip_bom(true).build(source)
+}
+
+/// Returns the error for text with a NUL character, which is usually binary data or UTF-16 without a BOM.
+pub fn nul_error() -> io::Error {
+    encoding_error("a NUL character")
+}
+
+fn encoding_error(found: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("the text contains {found}; {ENCODING_ADVICE}"))
+}
+
+/// Converts line endings to LF, and strips the BOM that starts each part of concatenated files, such as a CA bundle.
+fn normalize(text: &str) -> Zeroizing<String> {
+    // The result is never longer than the text. A reallocation would leave a copy that is not zeroized.
+    let mut normalized = Zeroizing::new(String::with_capacity(text.len()));
+
+    let lines = text.split("\r\n").flat_map(|part| part.split(['\r', '\n']));
+    for (index, line) in lines.enumerate() {
+        if index > 0 {
+            normalized.push('\n');
+        }
+        normalized.push_str(strip_bom(line));
+    }
+
+    normalized
+}
+
+/// Strips the BOM from text that has not passed through [`decode`], such as a file's contents in a JSON string.
+pub fn strip_bom(text: &str) -> &str {
+    text.trim_start_matches(BYTE_ORDER_MARK)
 }
 
 /// Removes the line ending and any blank lines after a one-line value. Spaces in the value are kept.
@@ -144,18 +155,30 @@ mod tests {
     #[test]
     fn every_encoding_and_line_ending_gives_the_same_text() {
         let expected = "a = \u{e9}\u{1f511}\n\n b \n";
-        for mark in ["", "\u{feff}"] {
-            for ending in ["\n", "\r\n", "\r"] {
-                let text = format!("{mark}{}", expected.replace('\n', ending));
-                for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()] {
-                    assert_eq!(*decode(&bytes).unwrap(), expected, "{bytes:?}");
-                }
+        for ending in ["\n", "\r\n", "\r"] {
+            let text = expected.replace('\n', ending);
+            let marked = format!("\u{feff}{text}");
+            let little_endian = utf16(&marked, u16::to_le_bytes);
+            let big_endian = utf16(&marked, u16::to_be_bytes);
+
+            for bytes in [text.as_bytes(), marked.as_bytes(), &little_endian, &big_endian] {
+                assert_eq!(*decode(bytes).unwrap(), expected, "{bytes:?}");
+                assert_eq!(io::read_to_string(decode_stream(bytes)).unwrap(), text, "{bytes:?}");
             }
         }
 
         assert_eq!(*decode(b"").unwrap(), "");
         assert_eq!(*decode("\u{feff}a\r\n\u{feff}b\rc\n".as_bytes()).unwrap(), "a\nb\nc\n");
-        assert_eq!(*decode(b"\xff\xfea\0\n").unwrap(), "a");
+    }
+
+    #[test]
+    fn utf16_without_a_bom_is_rejected_with_the_remedy() {
+        for bytes in [utf16("secret \u{e9}", u16::to_le_bytes), utf16("secret \u{e9}", u16::to_be_bytes)] {
+            assert_eq!(
+                decode(&bytes).unwrap_err().to_string(),
+                "the text contains a NUL character; save it as UTF-8, or as UTF-16 with a byte order mark (BOM)"
+            );
+        }
     }
 
     #[test]

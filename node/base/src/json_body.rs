@@ -28,10 +28,12 @@ pub enum BodyError {
     Unsupported(String),
 }
 
-/// Parses a request body as JSON. The body may be a file saved by an editor, with a byte order mark or in UTF-16.
+/// Parses a request body as JSON. The body may be a file saved by an editor, in any encoding of [`input_file`].
 pub fn parse(body: &[u8]) -> Result<Value, BodyError> {
-    let text = input_file::decode(body).ok();
-    serde_json::from_slice(text.as_ref().map_or(body, |text| text.as_bytes())).map_err(|error| {
+    let text =
+        input_file::decode(body).map_err(|error| BodyError::Malformed(format!("the body is not JSON: {error}")))?;
+
+    serde_json::from_str(&text).map_err(|error| {
         let line = error.line();
         let column = error.column();
         BodyError::Malformed(format!("the body is not JSON (line {line}, column {column})"))

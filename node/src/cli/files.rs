@@ -112,7 +112,12 @@ pub fn secret(argument: &str) -> Result<String, CliError> {
 /// Reads certificates in any format that [`chain_file`] supports, and returns them as PEM. Fails if the file contains a
 /// private key.
 pub fn certificates(path: &Path) -> Result<String, CliError> {
-    decode_certificates(&read(path)?).map_err(|error| not_certificates(path, &error))
+    let bytes = read(path)?;
+    if bytes.first() != Some(&SEQUENCE) && input_file::decode(&bytes).is_err() {
+        return Err(not_text_error(path));
+    }
+
+    decode_certificates(&bytes).map_err(|error| not_certificates(path, &error))
 }
 
 fn decode_certificates(bytes: &[u8]) -> Result<String, ChainFileError> {
@@ -141,7 +146,7 @@ pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
 }
 
 fn not_text_error(path: &Path) -> CliError {
-    CliError::usage(format!("the file {} is not a text file", path.display()), "save it as UTF-8 text")
+    CliError::usage(format!("the file {} is not a text file", path.display()), input_file::ENCODING_ADVICE)
 }
 
 /// Fails if `directory` can be neither written nor created.
@@ -246,6 +251,12 @@ mod tests {
         for bytes in encodings {
             fs::write(&path, &bytes).expect("failed to write the file");
             assert_eq!(text(&path).expect("failed to decode the text"), "a\n", "{bytes:?}");
+        }
+
+        fs::write(&path, b"a\0\n\0").expect("failed to write the file");
+        for result in [text(&path), certificates(&path), pem(&path, CERTIFICATE)] {
+            let report = result.expect_err("UTF-16 needs a BOM").report();
+            assert!(report.contains(input_file::ENCODING_ADVICE), "{report}");
         }
 
         fs::write(&path, [SEQUENCE, 0x82, 0, 1, 7]).expect("failed to write the file");

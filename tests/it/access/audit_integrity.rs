@@ -108,8 +108,10 @@ fn copies_in_other_formats_are_verified_and_a_file_without_records_is_named() {
         let lines = text.lines().map(|line| format!("{}\n", json!({ "log": format!("{line}\n"), "stream": "stdout" })));
         lines.collect::<String>().into_bytes()
     };
+    // logrotate's `copytruncate` leaves NULs before the first line.
+    let truncated = |text: &str| format!("\0\0\0\0{text}").into_bytes();
 
-    for encode in [gzip as fn(&str) -> Vec<u8>, utf16, docker] {
+    for encode in [gzip as fn(&str) -> Vec<u8>, utf16, docker, truncated] {
         verify("copy", encode(&log)).expect_output();
         let changed = verify("copy", encode(&log.replacen("root.activate", "root.activatf", 1)));
         assert!(changed.code == Some(3) && changed.output.contains("was changed"), "{changed:?}");

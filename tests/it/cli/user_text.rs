@@ -17,16 +17,15 @@ fn assert_sanitized(text: &str) {
     assert!(!text.lines().any(|line| line.trim_start().starts_with("FORGED")), "{text:?}");
 }
 
-/// `text` in UTF-8 and both byte orders of UTF-16, with and without a BOM, and with each line ending.
+/// `text` in UTF-8 with and without a BOM, and in both byte orders of UTF-16, with each line ending.
 fn encodings(text: &str) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
-    for mark in ["", "\u{feff}"] {
-        for ending in ["\n", "\r\n", "\r"] {
-            let text = format!("{mark}{}", text.replace('\n', ending));
-            files.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
-            files.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
-            files.push(text.into_bytes());
-        }
+    for ending in ["\n", "\r\n", "\r"] {
+        let text = text.replace('\n', ending);
+        let marked = format!("\u{feff}{text}");
+        files.push(marked.encode_utf16().flat_map(u16::to_le_bytes).collect());
+        files.push(marked.encode_utf16().flat_map(u16::to_be_bytes).collect());
+        files.extend([marked.into_bytes(), text.into_bytes()]);
     }
     files
 }
@@ -66,6 +65,19 @@ fn certificates_file_names_and_arguments_cannot_forge_or_reorder_output() {
     let show =
         Carrack::new(["config", "show", "--node-name", "a", "--listen-address", "127.0.0.1", "--data-dir", HOSTILE]);
     assert_sanitized(&show.run().expect_output());
+}
+
+#[test]
+fn utf16_without_a_bom_is_rejected_with_the_remedy() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    fs::write(path, Vec::from_iter("node_name = \"a\"\n".encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+
+    for command in [&["config", "show", "--config"][..], &["ca", "inspect"], &["audit", "list", "--path"]] {
+        let outcome = Carrack::new([command, &[path]].concat()).run();
+        assert_ne!(outcome.code, Some(0), "{outcome:?}");
+        assert!(outcome.errors.contains("as UTF-8, or as UTF-16 with a byte order mark"), "{outcome:?}");
+    }
 }
 
 #[test]

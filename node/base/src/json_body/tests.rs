@@ -39,11 +39,14 @@ fn null_and_empty_values_count_as_absent() {
 }
 
 #[test]
-fn a_body_may_have_a_byte_order_mark_or_be_utf16() {
+fn a_byte_order_mark_is_optional_in_utf8_and_required_in_utf16() {
     let wide: Vec<u8> = r#"{"Bits":1}"#.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for body in [b"\xef\xbb\xbf{\"Bits\":1}".to_vec(), [&[0xff, 0xfe], &wide[..]].concat(), wide.clone()] {
+    for body in [b"\xef\xbb\xbf{\"Bits\":1}".to_vec(), [&[0xff, 0xfe], &wide[..]].concat()] {
         assert_eq!(decode(&body).map(|example: Example| example.bits), Ok(1), "{body:?}");
     }
+
+    let error = parse(&wide).unwrap_err().to_string();
+    assert!(error.starts_with("the body is not JSON") && error.ends_with(input_file::ENCODING_ADVICE), "{error}");
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! SPIFFE bundles: JSON Web Key Sets with the roots and the JWT-SVID keys of one trust domain.
 //!
 //! A federated bundle is stored in the normalized form of [`Bundle::to_json`], without the entries that must be
-//! ignored. Older agents also parse the stored text. They read the normalized form correctly, and trust nothing if its
-//! `keys` array is empty.
+//! ignored.
 
 use std::{io, time::Duration};
 
@@ -144,7 +143,7 @@ impl Bundle {
             Some("EC" | "RSA" | "OKP") => {}
             Some("AKP") if usage == "x509-svid" => {}
             Some(other) => return skip(format!("the JWK has the unknown key type `{}`", printable(other))),
-            // Older releases accepted hand-written entries with only `use` and `x5c`.
+            // A hand-written or stored entry may have only `use` and `x5c`.
             None if usage == "x509-svid" && source != BundleSource::Endpoint => {}
             None => return skip("the JWK has no `kty` member".into()),
         }
@@ -196,7 +195,7 @@ pub fn write<'a>(
     bundle.to_json()
 }
 
-/// Parses a stored bundle. Older releases stored bundles unfiltered, so unusable entries are ignored here too.
+/// Parses a stored bundle. It may have been stored unfiltered, so unusable entries are ignored here too.
 pub fn read(text: &str) -> Result<Bundle, BundleError> {
     parse(text, BundleSource::Stored)
 }
@@ -209,11 +208,13 @@ pub fn read_fetched(text: &str) -> Result<Bundle, BundleError> {
 /// Parses a bundle that an operator supplies, in the SPIFFE format or as PEM CA certificates. Fails if it contains a
 /// private key.
 pub fn read_supplied(text: &str) -> Result<Bundle, BundleError> {
-    if is_pem(text) {
-        return parse_pem(text);
+    let text = input_file::decode(text.as_bytes()).map_err(BundleError::Encoding)?;
+    if is_pem(&text) {
+        return parse_pem(&text);
     }
-    expect_public(text)?;
-    parse(text, BundleSource::Operator)
+
+    expect_public(&text)?;
+    parse(&text, BundleSource::Operator)
 }
 
 /// Returns whether two stored bundles differ at most in the order of their entries. SPIRE lists its JWT-SVID keys in a
@@ -230,7 +231,7 @@ pub fn is_equivalent(one: &str, other: &str) -> bool {
 
 /// Returns whether the text has a PEM block and is not a JSON object.
 pub fn is_pem(text: &str) -> bool {
-    !text.trim_start_matches('\u{feff}').trim_start().starts_with('{') && text.contains("-----BEGIN ")
+    !text.trim_start().starts_with('{') && text.contains("-----BEGIN ")
 }
 
 fn parse(text: &str, source: BundleSource) -> Result<Bundle, BundleError> {
@@ -238,7 +239,8 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, BundleError> {
         return Err(BundleError::SourceTooLarge { bytes: text.len() });
     }
 
-    let set: Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| match source {
+    // A response, or a bundle that was stored as it arrived, may start with a BOM.
+    let set: Value = serde_json::from_str(input_file::strip_bom(text)).map_err(|error| match source {
         BundleSource::Operator => BundleError::UnknownFormat(error),
         BundleSource::Stored | BundleSource::Endpoint => BundleError::Json(error),
     })?;
@@ -280,9 +282,8 @@ fn parse_pem(text: &str) -> Result<Bundle, BundleError> {
         return Err(BundleError::PemPrivateKey);
     }
 
-    let text = input_file::decode(text.as_bytes()).map_err(BundleError::Encoding)?;
     let mut bundle = Bundle::default();
-    for (index, der) in pem::decode_certificates(&text)?.into_iter().enumerate() {
+    for (index, der) in pem::decode_certificates(text)?.into_iter().enumerate() {
         bundle.add_root(check_root(der).map_err(|reason| BundleError::PemCertificate { number: index + 1, reason })?);
     }
     Ok(bundle)

@@ -9,7 +9,7 @@ use super::{
     token::{SignedToken, VerifiedPayload},
     verifying_key::{KeyError, VerifyingKey},
 };
-use crate::keys::public::blocks;
+use crate::{input_file::strip_bom, keys::public::blocks};
 
 /// The maximum number of keys in a set, including unusable ones. A larger set is rejected as a whole.
 pub const KEYS_MAX: usize = 1024;
@@ -71,7 +71,8 @@ pub struct KeySet(Vec<Entry>);
 impl KeySet {
     /// Adds the keys of a JWKS document or of a sequence of PEM blocks.
     pub fn add_text(&mut self, text: &str) -> Result<(), KeySetError> {
-        if text.trim_start_matches('\u{feff}').trim_start().starts_with('{') {
+        let text = strip_bom(text);
+        if text.trim_start().starts_with('{') {
             return self.add_jwks(text);
         }
 
@@ -81,8 +82,7 @@ impl KeySet {
 
     /// Adds the keys of a JWKS document (RFC 7517 section 5).
     pub fn add_jwks(&mut self, text: &str) -> Result<(), KeySetError> {
-        let set = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
-        let set = set.map_err(|error| KeySetError::Json(error.to_string()))?;
+        let set: Value = serde_json::from_str(text).map_err(|error| KeySetError::Json(error.to_string()))?;
         set["keys"].as_array().ok_or(KeySetError::NoKeysArray)?.iter().try_for_each(|jwk| self.add_jwk(jwk))
     }
 

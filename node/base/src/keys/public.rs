@@ -5,6 +5,8 @@
 use carrack_authority::x509::pem::{CERTIFICATE, label_matches};
 use serde_json::Value;
 
+use crate::input_file::strip_bom;
+
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const HYPHENS: &str = "-----";
@@ -52,7 +54,7 @@ pub fn blocks(text: &str) -> impl Iterator<Item = &str> {
 /// Fails if the text contains a private key. It does not check that a public key is present; the parser does that
 /// later.
 pub fn expect_public(text: &str) -> Result<(), NotPublicKeyError> {
-    if let Ok(set) = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')) {
+    if let Ok(set) = serde_json::from_str::<Value>(strip_bom(text)) {
         return expect_public_set(&set);
     }
 

@@ -88,7 +88,7 @@ fn read_reset_index(request: &RequestContext, bootstrapped: Revision) -> Result<
         .bootstrap_reset()
         .map_err(data_directory_error)?
         .ok_or_else(refused)?;
-    let text = text.trim_start_matches('\u{feff}').trim();
+    let text = text.trim();
 
     match text.parse() {
         Ok(index) if index == bootstrapped.0 => Ok(index),

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use carrack_base::json_body;
 use serde_json::Value;
 
 use super::{Endpoint, OidcError, ProviderError, Refusal};
@@ -75,8 +76,7 @@ impl fmt::Display for ErrorResponse {
 
 /// Returns the JSON object of a successful response.
 pub(super) fn parse_object(endpoint: Endpoint, response: &ProviderResponse) -> Result<Value, ProviderError> {
-    let body = response.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&response.body);
-    let object = serde_json::from_slice(body).ok().filter(Value::is_object);
+    let object = json_body::parse(&response.body).ok().filter(Value::is_object);
 
     // The error code takes precedence, because providers disagree on the status of errors such as a pending approval.
     if let Some(object) = &object

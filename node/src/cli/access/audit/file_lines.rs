@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use carrack_base::input_file::{decode_stream, strip_bom};
 use carrack_server::audit::record::Record;
 use flate2::bufread::MultiGzDecoder;
 use serde_json::Value;
@@ -19,8 +20,8 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 pub(super) struct FileLines {
     reader: Box<dyn BufRead + Send>,
-    /// The decoder of a code unit, if the text is UTF-16.
-    utf16: Option<fn([u8; 2]) -> u16>,
+    /// Whether a line that has been read contains a NUL character.
+    pub(super) has_nul: bool,
     /// The number of lines that have been read.
     pub(super) line_number: u64,
 }
@@ -28,20 +29,11 @@ pub(super) struct FileLines {
 impl FileLines {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let mut file = BufReader::new(File::open(path)?);
-        let mut reader: Box<dyn BufRead + Send> = if file.fill_buf()?.starts_with(&GZIP_MAGIC) {
-            Box::new(BufReader::new(MultiGzDecoder::new(file)))
-        } else {
-            Box::new(file)
-        };
+        let is_compressed = file.fill_buf()?.starts_with(&GZIP_MAGIC);
+        let bytes: Box<dyn Read + Send> =
+            if is_compressed { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) };
 
-        // Without a BOM, the zero byte of an initial ASCII character identifies UTF-16 and its byte order.
-        let utf16: Option<fn([u8; 2]) -> u16> = match reader.fill_buf()? {
-            [0xff, 0xfe, ..] | [1..=u8::MAX, 0, ..] => Some(u16::from_le_bytes),
-            [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] => Some(u16::from_be_bytes),
-            _ => None,
-        };
-
-        Ok(Self { reader, utf16, line_number: 0 })
+        Ok(Self { reader: Box::new(BufReader::new(decode_stream(bytes))), has_nul: false, line_number: 0 })
     }
 
     /// Returns the next line as the server printed it. Container runtimes split a line after 16 KiB, and this joins the
@@ -49,7 +41,8 @@ impl FileLines {
     pub(super) fn next_line(&mut self) -> io::Result<Option<String>> {
         let mut joined = String::new();
         while let Some(line) = self.read_line()? {
-            let line = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+            // Each part of concatenated files can start with a BOM.
+            let line = strip_bom(&line).trim_end_matches(['\r', '\n']);
             let (text, is_complete) = extract_logged_text(line).unwrap_or_else(|| (line.to_owned(), true));
             joined.push_str(text.trim_end_matches(['\r', '\n']));
             if is_complete || joined.len() >= LINE_BYTES_MAX {
@@ -60,26 +53,14 @@ impl FileLines {
     }
 
     fn read_line(&mut self) -> io::Result<Option<String>> {
-        let mut reader = self.reader.by_ref().take(LINE_BYTES_MAX as u64);
-        let line = match self.utf16 {
-            None => {
-                let mut bytes = Vec::new();
-                reader.read_until(b'\n', &mut bytes)?;
-                String::from_utf8_lossy(&bytes).into_owned()
-            }
-            Some(decode) => {
-                let mut units = Vec::new();
-                let mut pair = [0; 2];
-                while units.last() != Some(&u16::from(b'\n')) && !reader.fill_buf()?.is_empty() {
-                    reader.read_exact(&mut pair)?;
-                    units.push(decode(pair));
-                }
-                String::from_utf16_lossy(&units)
-            }
-        };
+        let mut bytes = Vec::new();
+        if self.reader.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut bytes)? == 0 {
+            return Ok(None);
+        }
 
-        self.line_number += u64::from(!line.is_empty());
-        Ok(Some(line).filter(|line| !line.is_empty()))
+        self.line_number += 1;
+        self.has_nul |= bytes.contains(&0);
+        Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_base::data_directory::AUDIT;
+use carrack_base::{data_directory::AUDIT, input_file};
 use carrack_client::{
     audit::AuditServers,
     endpoints::{LIST_AUDIT_SERVERS, READ_AUDIT_LOG},
@@ -234,6 +234,11 @@ impl LocalFiles {
             };
 
             let Some(line) = lines.next_line().map_err(|source| read_error(path, source))? else {
+                // A crash or a log rotation can leave NULs between records, and the records must stay readable.
+                if self.is_copy && lines.has_nul && !self.has_record {
+                    return Err(read_error(path, input_file::nul_error()));
+                }
+
                 let advice =
                     if self.has_text { ", or is in an unsupported format; convert it to plain text" } else { "" };
                 let name = [path.display().to_string()];

@@ -21,8 +21,7 @@ pub(crate) enum CsrFileError {
 /// key to the same file.
 pub(crate) fn extract_csr(text: &str) -> Result<String, CsrFileError> {
     let is_boundary = |line: &str, keyword: &str| {
-        let label = line.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
-        let label = label.strip_prefix("-----").and_then(|label| label.strip_suffix("-----"));
+        let label = line.trim().strip_prefix("-----").and_then(|label| label.strip_suffix("-----"));
         let label = label.and_then(|label| label.strip_prefix(keyword));
         label.is_some_and(|label| label_matches(label, CERTIFICATE_REQUEST))
     };
@@ -33,7 +32,7 @@ pub(crate) fn extract_csr(text: &str) -> Result<String, CsrFileError> {
         if block.is_empty() && !is_boundary(line, "BEGIN ") {
             continue;
         }
-        block.push_str(line.trim_start_matches('\u{feff}').trim());
+        block.push_str(line.trim());
         block.push('\n');
         if is_boundary(line, "END ") {
             let block = std::mem::take(&mut block);

@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use carrack_base::{
+    input_file,
     jwt::{
         key_set::{KeySet, KeySetError},
         printable,
@@ -11,6 +12,7 @@ use carrack_base::{
 };
 use reqwest::Url;
 use serde_json::Value;
+use zeroize::Zeroizing;
 
 use crate::auth::{
     endpoint::{EndpointError, RemoteEndpoint, RequestError},
@@ -60,7 +62,7 @@ pub(super) enum DownloadError {
     Request(#[from] RequestError),
     #[error("the identity provider responded with HTTP status {status}")]
     Status { status: u16 },
-    #[error("the response is not UTF-8")]
+    #[error("the response is not UTF-8 text")]
     NotUtf8,
 }
 
@@ -127,8 +129,7 @@ async fn discover(client: &dyn ProviderClient, url: &str) -> Result<(String, Pro
     let query = app_id.map(|id| format!("{APP_ID_QUERY}{id}")).unwrap_or_default();
 
     let text = get(client, &format!("{url}{DISCOVERY_PATH}{query}")).await?;
-    let document = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
-    let document = document.map_err(|error| DiscoveryError::Json { error })?;
+    let document: Value = serde_json::from_str(&text).map_err(|error| DiscoveryError::Json { error })?;
 
     let issuer = document["issuer"].as_str().ok_or(DiscoveryError::NoIssuer)?;
     if issuer.trim_end_matches('/') != url {
@@ -142,12 +143,12 @@ async fn discover(client: &dyn ProviderClient, url: &str) -> Result<(String, Pro
     Ok((jwks_uri.into(), ProviderMetadata::new(issuer, &document)))
 }
 
-async fn get(client: &dyn ProviderClient, url: &str) -> Result<String, DownloadError> {
+async fn get(client: &dyn ProviderClient, url: &str) -> Result<Zeroizing<String>, DownloadError> {
     let request = ProviderRequest { url, form: None, authorization: None, response_bytes_max: RESPONSE_BYTES_MAX };
     let response = client.send(request).await?;
     if !response.is_success() {
         return Err(DownloadError::Status { status: response.status });
     }
 
-    String::from_utf8(response.body).map_err(|_| DownloadError::NotUtf8)
+    input_file::decode(&response.body).map_err(|_| DownloadError::NotUtf8)
 }
