@@ -105,8 +105,7 @@ impl Digest {
 
     /// Returns the first 16 hexadecimal digits.
     pub fn to_short_hex(&self) -> String {
-        let prefix = self.0.first_chunk().expect("a digest has more than eight bytes");
-        format!("{:016x}", u64::from_be_bytes(*prefix))
+        hex::encode(&self.0[..8])
     }
 }
 
@@ -149,19 +148,12 @@ pub struct BadId {
 fn parse_hex<const LENGTH: usize>(text: &str) -> Option<[u8; LENGTH]> {
     let has_colons = text.len() == LENGTH * 3 - 1;
     let fits_colon_layout = |(position, byte): (usize, u8)| (byte == b':') == (has_colons && position % 3 == 2);
-    let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b':').collect();
-    if digits.len() != LENGTH * 2
-        || !digits.iter().all(u8::is_ascii_hexdigit)
-        || !text.bytes().enumerate().all(fits_colon_layout)
-    {
+    if !text.bytes().enumerate().all(fits_colon_layout) {
         return None;
     }
 
     let mut bytes = [0; LENGTH];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
-        let pair = std::str::from_utf8(pair).ok()?;
-        *byte = u8::from_str_radix(pair, 16).ok()?;
-    }
+    hex::decode_to_slice(text.replace(':', ""), &mut bytes).ok()?;
     Some(bytes)
 }
 

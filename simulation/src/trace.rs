@@ -171,7 +171,7 @@ impl Trace {
 
     /// Returns the SHA-256 digest of all events so far, in hexadecimal.
     pub fn digest(&self) -> String {
-        self.hash.clone().finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.hash.clone().finalize())
     }
 
     /// Returns the retained events, oldest first.

@@ -69,7 +69,7 @@ impl Needles {
         self.push(label, bytes.to_vec());
 
         for separator in ["", ":"] {
-            let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let digits: Vec<String> = bytes.chunks(1).map(hex::encode).collect();
             self.add_text(label, &digits.join(separator));
         }
 

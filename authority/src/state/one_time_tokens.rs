@@ -54,7 +54,7 @@ impl UnusedToken {
     /// Returns the token's public ID. It is a prefix of the digest of the random secret, so it reveals nothing about the
     /// secret.
     pub fn id(&self) -> String {
-        self.secret.0[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&self.secret.0[..ID_BYTES])
     }
 }
 

@@ -25,7 +25,7 @@ const BMP_STRING: u8 = 0x1e;
 /// Returns a CA's common name: `label`, `location` and a short key ID, separated by spaces. If the name is too long,
 /// `location` is truncated and the key ID is kept.
 pub fn ca_common_name(label: &str, location: &str, key: &KeyId) -> String {
-    let key: String = key.0[..SHORT_KEY_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
+    let key = hex::encode(&key.0[..SHORT_KEY_ID_BYTES]);
     let location_max = ATTRIBUTE_CHARACTERS_MAX - label.len() - key.len() - 2;
     let location = truncate(location, location_max);
 

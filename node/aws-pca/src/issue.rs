@@ -130,7 +130,7 @@ pub(crate) fn idempotency_token(parts: &[&str]) -> String {
         hash.update(part.len().to_be_bytes());
         hash.update(part);
     }
-    hash.finalize().iter().take(TOKEN_BYTES).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&hash.finalize()[..TOKEN_BYTES])
 }
 
 const TOKEN_BYTES: usize = 16;

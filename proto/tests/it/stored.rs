@@ -38,14 +38,12 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, kind: 
 }
 
 fn hex(bytes: &[u8]) -> String {
-    let lines: Vec<String> =
-        bytes.chunks(32).map(|line| line.iter().map(|byte| format!("{byte:02x}")).collect()).collect();
+    let lines: Vec<String> = bytes.chunks(32).map(hex::encode).collect();
     lines.join("\n") + "\n"
 }
 
 fn from_hex(text: &str) -> Vec<u8> {
-    let digits: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
-    digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
+    hex::decode(String::from_iter(text.split_whitespace())).unwrap()
 }
 
 const ID: LogId = LogId { term: 3, leader: 2, index: 0x0102_0304 };

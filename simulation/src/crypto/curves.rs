@@ -127,9 +127,8 @@ mod tests {
 
     use super::*;
 
-    fn decode_hex(hex: &str) -> Vec<u8> {
-        let digits: Vec<u8> = hex.bytes().filter(u8::is_ascii_hexdigit).collect();
-        digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
+    fn decode_hex(text: &str) -> Vec<u8> {
+        hex::decode(String::from_iter(text.split_whitespace())).unwrap()
     }
 
     /// Encodes an ECDSA-Sig-Value (RFC 3279 section 2.2.3) that is shorter than 128 bytes.

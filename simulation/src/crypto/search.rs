@@ -61,7 +61,7 @@ impl SecretEncoding {
     /// does not apply to the secret.
     fn encode(self, secret: &SearchTarget) -> Option<Vec<u8>> {
         let bytes = &secret.bytes;
-        let hex = || bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hex = || hex::encode(bytes);
 
         let text = match self {
             Self::Raw => return Some(bytes.clone()),
@@ -258,8 +258,8 @@ mod tests {
         for before in 0..9 {
             let bytes = [&vec![0xa5; before][..], &second, &[1, 2]].concat();
             let mut texts = vec![bytes.clone(), format!("{bytes:?}").into_bytes()];
-            texts.push(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into_bytes());
-            texts.push(bytes.iter().map(|byte| format!("{byte:02X}")).collect::<String>().into_bytes());
+            texts.push(hex::encode(&bytes).into_bytes());
+            texts.push(hex::encode_upper(&bytes).into_bytes());
             texts.push(BASE64_STANDARD_NO_PAD.encode(&bytes).into_bytes());
             texts.push(BASE64_URL_SAFE_NO_PAD.encode(&bytes).into_bytes());
 

@@ -352,7 +352,7 @@ impl ApplyObserver for Observer {
         self.shared.check_kill_trigger(&self.host, commands);
 
         let digest = digest_of(commands, outcomes);
-        let short: String = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
+        let short = hex::encode(&digest[..4]);
         let text = format!("{index}: {} outcomes, {short}", outcomes.len());
         self.shared.note_detail(&self.host, Event::Applied, EventDetail::Index(index), text);
 

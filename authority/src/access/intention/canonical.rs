@@ -3,6 +3,8 @@
 
 use std::fmt::Write;
 
+use hex::FromHex;
+
 use crate::text::redacted::Redacted;
 
 /// Maximum length of a request path.
@@ -88,9 +90,10 @@ fn normalize_escapes(path: &str) -> Result<String, &'static str> {
     Ok(unescaped)
 }
 
-fn escaped_byte(high: Option<u8>, low: Option<u8>) -> Option<u8> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    u8::try_from(digit(high?)? * 16 + digit(low?)?).ok()
+/// Decodes the two hexadecimal digits that follow a `%`.
+pub(super) fn escaped_byte(high: Option<u8>, low: Option<u8>) -> Option<u8> {
+    let [byte] = <[u8; 1]>::from_hex([high?, low?]).ok()?;
+    Some(byte)
 }
 
 /// Splits a path into segments, resolving `.` and `..` and dropping empty segments. The last segment is empty if the

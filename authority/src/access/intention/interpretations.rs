@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, collections::BTreeSet};
 
-use super::canonical::{AmbiguousRequest, canonical_path, unescape};
+use super::canonical::{AmbiguousRequest, canonical_path, escaped_byte, unescape};
 
 /// Returns the canonical path, followed by every other path that a server may resolve the request to. There are at most
 /// 48.
@@ -64,8 +64,8 @@ fn decode_unreserved(path: &str) -> String {
     let mut decoded = parts.next().unwrap_or_default().to_owned();
 
     for part in parts {
-        let byte = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        match byte {
+        let mut digits = part.bytes();
+        match escaped_byte(digits.next(), digits.next()) {
             Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => {
                 decoded.push(char::from(byte));
                 decoded.push_str(&part[2..]);

@@ -40,9 +40,8 @@ const LONG_KEY: &str = "\
 const ROOT: KeyId = KeyId([1; 20]);
 const NEXT_ROOT: KeyId = KeyId([4; 20]);
 
-fn csr_from_hex(hex: &str) -> Der {
-    let octet = |position| u8::from_str_radix(&hex[position..position + 2], 16).unwrap();
-    Der::from((0..hex.len()).step_by(2).map(octet).collect::<Vec<u8>>().as_slice())
+fn csr_from_hex(digits: &str) -> Der {
+    Der::from(hex::decode(digits).unwrap())
 }
 
 fn signing_request(csr: Der, root: KeyId) -> IssuerSigningRequest {

@@ -231,7 +231,7 @@ mod tests {
 
         let secret = credential.key.expose_pkcs8();
         let numbers = format!("{:?}", &secret[40..56]);
-        let digits: String = secret[40..56].iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(&secret[40..56]);
         assert!(!printed.contains(numbers.trim_matches(['[', ']'])) && !printed.contains(&digits));
     }
 }

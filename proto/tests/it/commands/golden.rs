@@ -47,15 +47,13 @@ where
 
     let golden = std::fs::read_to_string(&path).unwrap();
     for (line, value) in golden.lines().zip(values) {
-        let (_, hex) = line.split_once(' ').unwrap();
-        let bytes =
-            hex.as_bytes().chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap());
-        assert_eq!(decode::<T>(kind, &bytes.collect::<Vec<_>>()).unwrap(), *value);
+        let (_, digits) = line.split_once(' ').unwrap();
+        assert_eq!(decode::<T>(kind, &hex::decode(digits).unwrap()).unwrap(), *value);
     }
 }
 
 fn line<T: Serialize + Debug>(kind: Kind, value: &T) -> String {
-    let hex = encode(kind, Schema::FIRST, value).unwrap().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex = hex::encode(encode(kind, Schema::FIRST, value).unwrap());
     let name: String = format!("{value:?}").chars().take_while(|letter| letter.is_alphanumeric()).collect();
     let name = SERDE_NAMES.iter().find(|(renamed, _)| *renamed == name).map_or(&*name, |(_, released)| released);
     format!("{name} {hex}")

@@ -124,19 +124,13 @@ pub(crate) fn serial(text: &str) -> Result<Serial, HttpError> {
     if !text.contains(':') && !digits.len().is_multiple_of(2) {
         digits.insert(0, '0');
     }
-    if digits.is_empty()
-        || digits.len() > SERIAL_DIGITS_MAX
-        || !digits.len().is_multiple_of(2)
-        || !digits.bytes().all(|digit| digit.is_ascii_hexdigit())
-    {
+    if digits.is_empty() || digits.len() > SERIAL_DIGITS_MAX {
         return Err(invalid());
     }
 
     let mut serial = [0; 20];
-    let bytes = digits.len() / 2;
-    for (position, byte) in serial[20 - bytes..].iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * position..2 * position + 2], 16).map_err(|_| invalid())?;
-    }
+    let start = serial.len() - digits.len() / 2;
+    hex::decode_to_slice(&digits, &mut serial[start..]).map_err(|_| invalid())?;
     Ok(Serial(serial))
 }
 
