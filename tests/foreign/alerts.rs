@@ -10,6 +10,7 @@ use std::{
 
 use carrack_base::telemetry::problems::ProblemCode;
 use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, ports::free_address, server::Start, wait, wan::Wan};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 fn packaged(name: &str) -> PathBuf {
@@ -73,7 +74,7 @@ impl Prometheus {
     }
 
     fn query(&self, expression: &str) -> Result<Vec<Value>, String> {
-        let encoded: String = expression.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let encoded = utf8_percent_encode(expression, NON_ALPHANUMERIC);
         let response = self.client.read(&format!("/api/v1/query?query={encoded}"))?;
         Ok(response["data"]["result"].as_array().cloned().unwrap_or_default())
     }

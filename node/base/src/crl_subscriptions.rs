@@ -10,6 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::pem,
 };
+use percent_encoding::percent_encode_byte;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout, timeout_at},
@@ -301,7 +302,9 @@ pub fn encode_crls<'a>(crls: impl Iterator<Item = &'a Crl>) -> String {
 /// Percent-encodes the bytes that the name of a subscriber must not contain.
 pub fn escape_name(name: &str) -> String {
     let is_literal = |byte| byte != b'%' && SubscriberId::is_allowed_byte(byte);
-    name.bytes().map(|byte| if is_literal(byte) { char::from(byte).into() } else { format!("%{byte:02X}") }).collect()
+    name.bytes()
+        .map(|byte| if is_literal(byte) { char::from(byte).into() } else { percent_encode_byte(byte).to_owned() })
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Decides how the proxy checks the application. It follows the pod's readiness, and has its own check for the time
 //! when the servers have not reported that.
 
+use percent_encoding::{AsciiSet, CONTROLS};
 use serde_json::Value;
 
 use crate::{
@@ -12,8 +13,9 @@ use crate::{
 
 /// The limit of `carrack proxy --check`.
 pub(crate) const URL_BYTES_MAX: usize = 2048;
-/// The punctuation that stays unescaped in a path or query.
-const URL_PUNCTUATION: &[u8] = b"-._~!$&'()*+,;=:@/?[]";
+/// The ASCII characters that a path or query must escape, apart from `#` and `%`.
+const ESCAPED: &AsciiSet =
+    &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'\\').add(b'^').add(b'`').add(b'{').add(b'|').add(b'}');
 
 pub(crate) struct HealthCheck {
     /// `None` means a TCP check of the service's port.
@@ -132,18 +134,17 @@ impl HttpCheck {
 
 /// Encodes a path and query, keeps its valid escapes, and drops its fragment. Stops after [`URL_BYTES_MAX`] bytes.
 pub(crate) fn percent_encode(path: &str) -> String {
-    let bytes = path.as_bytes();
-    let mut encoded = String::new();
+    let path = path.split_once('#').map_or(path, |(before, _)| before);
+    let bytes = &path.as_bytes()[..path.len().min(URL_BYTES_MAX)];
+    let escaped = percent_encoding::percent_encode(bytes, ESCAPED).to_string();
 
-    for (index, byte) in bytes.iter().take(URL_BYTES_MAX).take_while(|byte| **byte != b'#').enumerate() {
-        let starts_escape =
-            matches!(bytes[index..], [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
-
-        if starts_escape || byte.is_ascii_alphanumeric() || URL_PUNCTUATION.contains(byte) {
-            encoded.push(char::from(*byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
+    // A `%` that does not start an escape stands for itself.
+    let mut parts = escaped.split('%');
+    let mut encoded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_escape =
+            matches!(part.as_bytes(), [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
+        encoded.extend([if is_escape { "%" } else { "%25" }, part]);
     }
 
     encoded

@@ -8,6 +8,7 @@ use carrack_proto::envoy_auth::{
     AttributeContext, CheckRequest, HttpRequest, Peer, Request, authorization_client::AuthorizationClient,
 };
 use carrack_tests::{agent::Agent, cluster::Cluster, http::runtime, leaf::LeafFiles, socket, wait};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::process::getuid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -184,7 +185,7 @@ fn ext_authz_verifies_a_partners_leaf_that_was_presented_without_intermediates()
     let files = LeafFiles::generate(&federation.partner, "api", federation.directory.path());
     let chain = fs::read_to_string(files.leaf).expect("failed to read the leaf file");
     let leaf = chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the chain has no certificate");
-    let encode = |pem: &str| pem.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+    let encode = |pem: &str| utf8_percent_encode(pem, NON_ALPHANUMERIC).to_string();
 
     // A leaf without intermediates does not chain to the partner's root, so it is denied. A request without the
     // `x-forwarded-client-cert` header is allowed, because the proxy may have omitted the intermediates.

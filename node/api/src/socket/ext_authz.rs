@@ -15,6 +15,7 @@ use carrack_proto::envoy_auth::{
     HeaderValueOption, HttpRequest, HttpStatus, Metadata, OkHttpResponse, RECHECK_EXTENSION, SERVICE_EXTENSION,
     Status as Verdict, Struct, Value, authorization_server, value::Kind,
 };
+use percent_encoding::percent_decode_str;
 use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
 use super::{
@@ -78,18 +79,14 @@ fn application_port(metadata: &MetadataMap) -> Result<Option<NonZeroU16>, Status
 
 /// Percent-decodes text. Returns `None` if the encoding is invalid.
 fn percent_decode(text: &str) -> Option<String> {
-    let mut bytes = text.bytes();
-    let mut decoded = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'%' => {
-                let digits = [bytes.next()?, bytes.next()?];
-                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
-            }
-            byte => byte,
-        });
+    let decoded = percent_decode_str(text).decode_utf8().ok()?;
+
+    // The library leaves an invalid escape unchanged, while each valid one shortens the text by two bytes.
+    let escapes = text.matches('%').count();
+    if decoded.len() + 2 * escapes != text.len() {
+        return None;
     }
-    String::from_utf8(decoded).ok()
+    Some(decoded.into_owned())
 }
 
 /// Returns the client's certificate chain, and whether it is complete.
@@ -249,8 +246,14 @@ mod tests {
         assert_eq!(presented_chain("other%0A", &with_header(text)), Some(("other\n".into(), false)));
         assert_eq!(presented_chain("leaf%0A", &with_header("URI=spiffe://td/a")), Some(("leaf\n".into(), false)));
         assert_eq!(presented_chain("", &with_header(text)), None);
-        assert_eq!(percent_decode("a%2"), None);
-        assert_eq!(percent_decode("a%zz"), None);
+    }
+
+    #[test]
+    fn invalid_escapes_are_rejected() {
+        assert_eq!(percent_decode("a%2Bb+%25%c3%a9").as_deref(), Some("a+b+%\u{e9}"));
+        for text in ["%", "a%2", "a%zz", "%+5", "%%41", "%ff"] {
+            assert_eq!(percent_decode(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use carrack_tests::{
     tokens::team_administrator,
     wait,
 };
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
@@ -24,7 +25,7 @@ pub(super) fn browser_for(cluster: &Cluster, client: &Http) -> Http {
 /// Appends the encoded `pasted` to `address`, and returns the page with its slashes unescaped.
 #[track_caller]
 pub(super) fn submit(browser: &Http, address: &str, pasted: &str) -> String {
-    let encoded = Vec::from_iter(pasted.bytes().map(|byte| format!("%{byte:02x}"))).concat();
+    let encoded = utf8_percent_encode(pasted, NON_ALPHANUMERIC);
     let page = get(browser, &format!("{address}{encoded}"));
 
     assert_eq!(page.status, 200, "{address}{pasted}: {}", page.body);
