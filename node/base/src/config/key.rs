@@ -58,7 +58,7 @@ impl Schema {
         }
 
         let last = |name: &'static str| name.rsplit('.').next().unwrap_or(name);
-        let distance = |key: &&Key| edit_distance(name, key.name).min(edit_distance(name, last(key.name)));
+        let distance = |key: &&Key| strsim::levenshtein(name, key.name).min(strsim::levenshtein(name, last(key.name)));
 
         // Allow fewer edits for short names, which would otherwise match almost anything.
         let edits_max = EDITS_MAX.min(name.len() / 3);
@@ -430,25 +430,8 @@ pub fn closest_name<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) ->
     let fold = |text: &str| text.replace('_', "").to_lowercase();
     let name = (name.len() <= NAME_BYTES_MAX).then(|| fold(name))?;
     let (distance, closest) =
-        known.into_iter().map(|candidate| (edit_distance(&name, &fold(candidate)), candidate)).min()?;
+        known.into_iter().map(|candidate| (strsim::levenshtein(&name, &fold(candidate)), candidate)).min()?;
     (distance <= EDITS_MAX.min(name.len() / 3)).then_some(closest)
-}
-
-/// Returns the Levenshtein distance between two strings.
-fn edit_distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-
-    for (line, from) in left.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], line + 1);
-        for (column, to) in right.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-
-    row[right.len()]
 }
 
 #[cfg(test)]
