@@ -1,6 +1,10 @@
 //! Polls a condition until it holds or a timeout expires. Tests must not depend on the polling interval.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 /// The default timeout. A healthy cluster meets most conditions in about a second, but the machine may be busy. After a
 /// server restart, a root rotation can wait 60 s for agents to reconnect, so this is twice that.
@@ -53,6 +57,16 @@ pub fn holds(condition: bool, reason: impl FnOnce() -> String) -> Result<(), Str
     if condition { Ok(()) } else { Err(reason()) }
 }
 
+/// Reads a file that another process writes in place. Fails until the file ends with a line break, because a shell
+/// creates a file before it writes the first line. A hook that writes several lines must rename its file instead.
+pub fn complete_lines(path: impl AsRef<Path>) -> Result<String, String> {
+    let path = path.as_ref();
+    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+
+    holds(text.ends_with('\n'), || format!("{} is incomplete: {text:?}", path.display()))?;
+    Ok(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,6 +79,15 @@ mod tests {
             if attempts == 3 { Ok(attempts) } else { Err(format!("only {attempts}")) }
         });
         assert_eq!(found, 3);
+    }
+
+    #[test]
+    fn a_partly_written_file_is_not_accepted() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, is_complete) in [("", false), ("a\nb", false), ("a\nb\n", true)] {
+            fs::write(&file, text).unwrap();
+            assert_eq!(complete_lines(&file).is_ok(), is_complete, "{text:?}");
+        }
     }
 
     #[test]

@@ -12,7 +12,8 @@ fn roots_are_updated_and_reloaded_after_the_token_is_deleted() {
     let scratch = tempfile::tempdir().unwrap();
     let path = |name: &str| scratch.path().join(name).display().to_string();
     let read = |name: &str| fs::read_to_string(path(name)).map_err(|error| format!("{name}: {error}"));
-    let hook = |writer: &str| format!("cp {0}/roots.pem {0}.loaded", path(writer));
+    // The copy appears by a rename, so that the test never reads a part of it.
+    let hook = |writer: &str| format!("sh -c 'cp {0}/roots.pem {0}.$$ && mv {0}.$$ {0}.loaded'", path(writer));
 
     let token = tokens::create_with_cli(&cluster, &["--service-identity", "web"]);
     let secret = tokens::secret(&token);

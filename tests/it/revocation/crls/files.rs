@@ -54,7 +54,7 @@ fn an_agent_updates_crls_during_a_halt_and_a_subscriber_that_has_not_loaded_them
         ["first", "second", "third", "kept"].map(|service| Leaf::issue(cluster.any(), &cluster.token, service));
     let watch =
         |leaf: &Leaf, flags: &[&str]| cluster.carrack(&[&["leaf", "revoke", &leaf.serial, "--watch"], flags].concat());
-    let reloads = || fs::read_to_string(path("reloads")).map_err(|error| error.to_string());
+    let reloads = || wait::complete_lines(path("reloads"));
     wait::until("the reload hook of the files without CRLs", reloads);
     verifier.assert(&first, VALID);
 
