@@ -1,5 +1,5 @@
 //! Golden bytes of each released schema. They must stay decodable, and the current encoder must reproduce them.
-//! Never change an existing file; use `UPDATE_EXPECT=1` only to add new ones.
+//! Never change an existing file.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{
@@ -31,9 +31,9 @@ use uuid::Uuid;
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, kind: Kind, value: &T) {
     let hex = hex(&encode(kind, Schema::FIRST, value).unwrap());
     let path = format!("{}/tests/golden/v1/{name}.hex", env!("CARGO_MANIFEST_DIR"));
-    expect_test::expect_file![path.as_str()].assert_eq(&hex);
-
     let golden = std::fs::read_to_string(&path).unwrap();
+
+    assert_eq!(hex, golden, "the released file {name}.hex must not change");
     assert_eq!(decode::<T>(kind, &from_hex(&golden)).unwrap(), *value, "{name}");
 }
 
