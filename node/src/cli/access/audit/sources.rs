@@ -70,7 +70,7 @@ pub(super) async fn open<'a>(
     client: Option<&'a Client>,
 ) -> Result<Sources<'a>, CliError> {
     let is_selected = |log: &LogName| selection.log.is_none_or(|selected| selected.includes(*log));
-    let mut logs = Vec::from_iter(LogName::ALL.into_iter().filter(is_selected));
+    let logs = Vec::from_iter(LogName::ALL.into_iter().filter(is_selected));
     let mut unread = Vec::new();
 
     let Some(client) = client else {
@@ -81,7 +81,6 @@ pub(super) async fn open<'a>(
     };
 
     let AuditServers { datacenter, mut servers, node_ids } = client.send(LIST_AUDIT_SERVERS.request()).await?.value;
-    logs.retain(|log| *log != LogName::Archive || node_ids.is_some());
     if let Some(selected) = &selection.server {
         if !servers.contains(selected) {
             let advice = format!("name one of {}, or read a former server's files with --path", servers.join(", "));
@@ -114,7 +113,7 @@ pub(super) async fn open<'a>(
         })
     };
     let logs = servers.iter().flat_map(|server| logs.iter().map(|log| source(server, *log))).collect();
-    Ok(Sources { logs, members: node_ids.map(|node_ids| (datacenter, node_ids)), unread })
+    Ok(Sources { logs, members: Some((datacenter, node_ids)), unread })
 }
 
 /// Returns the files of each log in a directory, oldest first, or the path itself if it is a file.
