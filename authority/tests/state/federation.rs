@@ -84,6 +84,7 @@ pub(crate) fn follow(primary: &State, secondary: &mut State, table: Table) -> bo
     let Some(next) = next_update(primary, table, &from) else { return false };
 
     let TableUpdate { change, to, is_all } = next;
+    let change = crate::scenario::in_form_of(secondary, change);
     let primary = primary.cluster().identity().unwrap().id;
     let command =
         Command::ReplicateFromPrimary(Box::new(ReplicationUpdate { primary, table, from, to, change, is_all }));

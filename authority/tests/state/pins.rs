@@ -10,6 +10,7 @@ mod record;
 mod replay;
 
 use std::{
+    collections::BTreeSet,
     env, fs,
     path::{Path, PathBuf},
 };
@@ -18,7 +19,7 @@ use bincode::Options;
 use serde::{Deserialize, Serialize};
 
 use self::{
-    record::{select_steps, switchover_steps},
+    record::{rollback_steps, select_steps, succession_steps, switchover_steps},
     replay::{Coverage, Replay},
 };
 use crate::scenario::Step;
@@ -32,15 +33,24 @@ const SEQUENCES: &[(&str, RecordSteps)] = &[
     ("level_3", || select_steps(3, 3)),
     ("level_4", || select_steps(4, 4)),
     ("level_5", || select_steps(5, 5)),
+    ("level_6", || select_steps(6, 6)),
+    ("rollback_6", || rollback_steps(6)),
+    ("succession_6", || succession_steps(6)),
     ("switchover_5", || switchover_steps(5)),
     ("upgrade_1_to_4", || select_steps(1, 4)),
     ("upgrade_4_to_5", || select_steps(4, 5)),
+    ("upgrade_5_to_6", || select_steps(5, 6)),
 ];
 
 /// The number of variants of `Command` and of `StateRecord` at the highest pinned level. `ChargedRevocation` is not
 /// counted, because that record exists only after 80,000 revocations, which are too many for a fixture.
-const COMMAND_VARIANTS: usize = 131;
-const RECORD_VARIANTS: usize = 104;
+const COMMAND_VARIANTS: usize = 139;
+const RECORD_VARIANTS: usize = 118;
+
+/// The number of variants of `PartyCommand`, `PersonCommand` and `RecoveryCommand`, and of `RecoveryRecord`.
+/// `UnlistedLostChanges` is not counted, because that record exists only after 1,000 lost changes.
+const SUBCOMMAND_VARIANTS: usize = 24;
+const RECOVERY_RECORD_VARIANTS: usize = 12;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct PinnedStep {
@@ -90,8 +100,9 @@ fn released_feature_levels_keep_their_outcomes_watch_keys_and_records() {
     }
 
     assert_eq!(
-        (coverage.accepted_commands.len(), coverage.records.len()),
-        (COMMAND_VARIANTS, RECORD_VARIANTS),
+        [&coverage.accepted_commands, &coverage.records, &coverage.accepted_subcommands, &coverage.recovery_records]
+            .map(BTreeSet::len),
+        [COMMAND_VARIANTS, RECORD_VARIANTS, SUBCOMMAND_VARIANTS, RECOVERY_RECORD_VARIANTS],
         "the sequences must cover every command and record: {coverage:?}"
     );
 }

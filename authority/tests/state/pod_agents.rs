@@ -12,9 +12,9 @@ use carrack_authority::{
         AGENT_TOKENS_PER_NAMESPACE_MAX, AGENT_TOKENS_PER_NAMESPACE_RESERVED, AGENT_TOKENS_PER_POD_MAX, Agent,
         POD_AGENTS_PER_NAMESPACE_MAX, ProvenPod,
     },
-    id::Revision,
+    id::{FeatureLevel, Revision},
     issuance::{Grant, Holder, HolderId, Issuance},
-    levels::{FIRST, POD_AGENTS, readers::Reader},
+    levels::readers::Reader,
     state::StateRecord,
 };
 
@@ -128,9 +128,9 @@ fn pod_agents_and_other_agents_never_replace_each_other() {
 fn a_pod_agent_cannot_block_a_feature_with_a_low_level() {
     let mut state = with_auth_method();
     start_agent(&mut state, "a", "key");
-    done(&mut state, Command::AnnounceReader { reader: Reader::Agent(digest("key")), reads: FIRST });
+    done(&mut state, Command::AnnounceReader { reader: Reader::Agent(digest("key")), reads: FeatureLevel(1) });
 
-    assert_eq!(state.cluster().require_readers(state.federation(), POD_AGENTS), Ok(()));
+    assert_eq!(state.cluster().require_readers(state.federation(), FeatureLevel(5)), Ok(()));
 }
 
 #[test]

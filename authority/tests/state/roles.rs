@@ -5,7 +5,6 @@ use carrack_authority::{
     access::acl::{PolicyId, Role, Token, token::NodeIdentity},
     federation::{Change, Cursor, Table, next_update},
     id::{FeatureLevel, Revision},
-    levels::ROLES,
     state::StateRecord,
 };
 
@@ -78,10 +77,10 @@ fn role_with_a_duplicate_name_or_id_or_an_unknown_policy_is_rejected() {
 #[test]
 fn roles_require_their_feature_level() {
     let mut state = issuing();
-    let refusal = Rejection::LevelTooLow { needs: ROLES, level: FeatureLevel(1), older: vec![name("a")] };
+    let refusal = Rejection::LevelTooLow { needs: FeatureLevel(2), level: FeatureLevel(1), older: vec![name("a")] };
     assert_eq!(put(&mut state, 0, role(1)), Outcome::Rejected(refusal));
 
-    raise_to(&mut state, ROLES);
+    raise_to(&mut state, FeatureLevel(2));
     assert_eq!(put(&mut state, 0, role(1)), Outcome::Done);
 }
 
@@ -97,7 +96,7 @@ fn a_snapshot_keeps_roles() {
 }
 
 #[test]
-fn roles_replicate_but_are_withheld_from_level_1_datacenters() {
+fn roles_replicate() {
     let (mut primary, token) = with_role();
     let mut secondary = secondary();
     raise(&mut secondary);
@@ -110,19 +109,6 @@ fn roles_replicate_but_are_withheld_from_level_1_datacenters() {
     let whole =
         next_update(&primary, Table::Policies, &Cursor::default()).expect("expected an update with the role").change;
     assert!(matches!(&whole, Change::PoliciesAndRoles { roles, .. } if roles.len() == 1), "{whole:?}");
-    let old = whole.readable_at(FeatureLevel(1));
-    assert!(matches!(&old, Change::Policies { put, .. } if put.is_empty()), "{old:?}");
-
-    let tokens =
-        next_update(&primary, Table::Tokens, &Cursor::default()).expect("expected an update with the token").change;
-    let contains_token = |change: Change| match change {
-        Change::Tokens { put, .. } => put.iter().any(|replicated| replicated.accessor == token.accessor),
-        other => panic!("{other:?}"),
-    };
-    assert!(
-        contains_token(tokens.clone().readable_at(FeatureLevel(2)))
-            && !contains_token(tokens.readable_at(FeatureLevel(1)))
-    );
 
     assert_eq!(propose(&mut primary, START, Command::DeleteRole { role: role_id(1) }), Outcome::Done);
     follow_all(&primary, &mut secondary);

@@ -43,6 +43,8 @@ pub(crate) enum Operation {
         server_root: Box<NewRoot>,
         later_roots: Vec<NewRoot>,
     },
+    /// Returns the datacenter to its last backup, as restoring file-level copies of its data directories does.
+    Revert,
 }
 
 impl Operation {
@@ -55,7 +57,7 @@ impl Operation {
     pub(crate) fn proposals(&self) -> &[Proposal] {
         match self {
             Self::Apply(entry) => &entry.proposals,
-            Self::Backup | Self::Recover { .. } => &[],
+            Self::Backup | Self::Recover { .. } | Self::Revert => &[],
         }
     }
 }
@@ -68,12 +70,16 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// Performs an operation. A backup or a recovery has one outcome and no watch keys.
+    /// Performs an operation. Any operation other than an entry has one outcome and no watch keys.
     pub(crate) fn perform(&mut self, operation: &Operation) -> Applied {
         let outcome = match operation {
             Operation::Apply(entry) => return self.state.apply(self.state.index() + 1, entry),
             Operation::Backup => {
                 self.backup = self.state.clone();
+                Outcome::Done
+            }
+            Operation::Revert => {
+                self.state = self.backup.clone();
                 Outcome::Done
             }
             Operation::Recover { index, now, member, server_root, later_roots } => self.recover(&Recovery {
@@ -230,8 +236,18 @@ pub(crate) fn replication_update(primary: &State, secondary: &State, table: Tabl
     let empty = TableUpdate { change: Change::Nothing, to: from, is_all: true };
     let TableUpdate { change, to, is_all } = next_update(primary, table, &from).unwrap_or(empty);
 
-    let change = change.readable_at(secondary.cluster().feature_level());
+    let change = in_form_of(secondary, change);
     ReplicationUpdate { primary: primary.cluster().identity().unwrap().id, table, from, to, change, is_all }
+}
+
+/// Returns a change as a primary at the level of `secondary` has sent it. Only the revoked issuers differ.
+pub(crate) fn in_form_of(secondary: &State, change: Change) -> Change {
+    match change {
+        Change::Withdrawals(withdrawals) if !secondary.cluster().supports(FeatureLevel(4)) => {
+            Change::RevokedIssuers(withdrawals.issuers)
+        }
+        change => change,
+    }
 }
 
 pub(crate) fn is_accepted(outcome: &Outcome) -> bool {

@@ -11,8 +11,8 @@ use carrack_authority::{
             NewCredential, OrderExtension,
         },
     },
+    id::FeatureLevel,
     issuance::{Grant, Holder, HolderId, Issuance},
-    levels::ACME_EXTENSIONS,
     time::Timestamp,
     x509::leaf_name::{LeafName, leaf_names},
 };
@@ -48,7 +48,7 @@ impl Chooser<'_> {
         let Some(order) = self.pick(acme.orders_of(account.id)).filter(|_| !self.once_in(6)) else {
             return self.acme_order(state, account);
         };
-        if state.cluster().supports(ACME_EXTENSIONS) && self.once_in(4) {
+        if state.cluster().supports(FeatureLevel(5)) && self.once_in(4) {
             return self.acme_extension(account, order);
         }
 

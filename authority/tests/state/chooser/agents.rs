@@ -5,8 +5,8 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, State,
     cluster::agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode, ProvenPod},
-    id::Revision,
-    levels::{GONE_HOSTS, POD_AGENTS, readers::Reader},
+    id::{FeatureLevel, Revision},
+    levels::readers::Reader,
     revocation::crl::subscriber::SubscriberId,
     roots::party::{GoneParty, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyDisconnection, PartyId, PartyReport},
     time::Timestamp,
@@ -17,7 +17,8 @@ use crate::{agents::agent_token, pod_agents::pod, world::*};
 
 impl Chooser<'_> {
     pub(super) fn agent_command(&mut self, state: &State) -> Command {
-        let admits_pods = state.cluster().supports(POD_AGENTS) && state.access().logins().methods().next().is_some();
+        let admits_pods =
+            state.cluster().supports(FeatureLevel(5)) && state.access().logins().methods().next().is_some();
         if admits_pods && self.once_in(2) {
             return self.pod_agent_command(state);
         }
@@ -87,7 +88,7 @@ impl Chooser<'_> {
         let gone = |id| GoneParty { id, leaves: leaves.clone() };
         let with_issuers = |id| (id, state.issuance().issuers().map(|issuer| issuer.id).collect());
 
-        let variant_count = if state.cluster().supports(GONE_HOSTS) { 6 } else { 3 };
+        let variant_count = if state.cluster().supports(FeatureLevel(6)) { 6 } else { 3 };
         Command::Party(match self.below(variant_count) {
             0 => PartyCommand::Report(ids.into_iter().map(report).collect()),
             1 => PartyCommand::Disconnect(ids.into_iter().map(disconnect).collect()),

@@ -3,11 +3,11 @@
 use carrack_authority::{
     Command, State,
     catalog::{
-        CheckStatus, FAILOVER_DATACENTERS_MAX, InstanceChange, NodeChange, NodeEvent, QueryDefinition, QueryId,
-        QueryService, QueryTarget, QueryWrite,
+        CheckKind, CheckStatus, FAILOVER_DATACENTERS_MAX, InstanceChange, NodeChange, NodeEvent, QueryDefinition,
+        QueryId, QueryService, QueryTarget, QueryWrite,
     },
     cluster::agent_settings::{Setting, SettingValue, SettingsChange, SettingsScope},
-    levels::{AGENT_SETTINGS, CATALOG_DETAILS, EXTENDED_QUERIES},
+    id::FeatureLevel,
     spiffe::Name,
 };
 
@@ -22,10 +22,10 @@ impl Chooser<'_> {
         if self.once_in(3) {
             return self.query_command(state);
         }
-        if self.level_max >= AGENT_SETTINGS && self.once_in(8) {
+        if self.level_max >= FeatureLevel(6) && self.once_in(8) {
             return self.settings_change();
         }
-        if self.level_max >= EXTENDED_QUERIES && self.once_in(8) {
+        if self.level_max >= FeatureLevel(6) && self.once_in(8) {
             return Command::OrderDatacenters(self.of(&[["dc2", "dc3"], ["dc3", "dc2"]]).map(name).into());
         }
 
@@ -53,7 +53,7 @@ impl Chooser<'_> {
 
         let service = service_name(self.of(&["web", "db", "team-10/web"]));
         let target = QueryTarget { service, only_passing: self.once_in(2), connect: self.once_in(2), failover };
-        if self.level_max < EXTENDED_QUERIES || self.once_in(2) {
+        if self.level_max < FeatureLevel(6) || self.once_in(2) {
             return Command::PutQuery { id, name: query_name, target, based_on };
         }
 
@@ -86,11 +86,14 @@ impl Chooser<'_> {
     fn instance_change(&mut self) -> InstanceChange {
         let service = self.of(&["web", "db"]);
         let port = self.of(&[1, 1, 2, 2, 0]);
-        let instance = self.of(&[plain(service, port), sidecar(service, port), native("team-10/web", port)]);
+        let mut instance = self.of(&[plain(service, port), sidecar(service, port), native("team-10/web", port)]);
+        if self.level_max >= FeatureLevel(6) && self.once_in(4) {
+            instance.checks[0].kind = CheckKind::Grpc;
+        }
 
         match self.below(4) {
             0 | 1 => put(instance),
-            2 if self.level_max >= CATALOG_DETAILS && self.once_in(2) => {
+            2 if self.level_max >= FeatureLevel(6) && self.once_in(2) => {
                 set_output(instance, self.of(&["refused", ""]))
             }
             2 => InstanceChange::SetStatuses(instance.definition.key(), vec![CheckStatus::Critical]),

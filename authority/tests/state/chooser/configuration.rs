@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    id::Revision,
+    id::{FeatureLevel, Revision},
     key::KeyKind,
-    levels::{LEAF_LIFETIMES, PROVIDER_CREDENTIALS},
     roots::{
         ca_config::{CaConfig, CaSettings},
         external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
@@ -26,7 +25,7 @@ impl Chooser<'_> {
                 let rotation = self.once_in(4).then(|| Box::new(self.rotation_request(state)));
                 Command::SetCaConfig { expected, config, rotation_period: self.of(&[None, Some(DAY * 90)]), rotation }
             }
-            2 if state.cluster().supports(LEAF_LIFETIMES) && self.once_in(2) => {
+            2 if state.cluster().supports(FeatureLevel(5)) && self.once_in(2) => {
                 let config = CaConfig { leaf_ttl: self.of(&[DAY * 3, DAY * 2]), ..CaConfig::default() };
                 let default_leaf_ttl = self.of(&[None, Some(DAY), Some(Duration::MAX)]);
                 Command::SetCaSettings(Box::new(CaSettings {
@@ -57,7 +56,7 @@ impl Chooser<'_> {
         self.spoil(&mut provider.kind, &["pkcs11".into(), "x".repeat(1 << 12)]);
 
         let expected = self.expected(state.roots().external_provider(&provider.id).map(|found| found.modified));
-        if state.cluster().supports(PROVIDER_CREDENTIALS) && self.once_in(2) {
+        if state.cluster().supports(FeatureLevel(5)) && self.once_in(2) {
             let shares_credentials_with = [self.of(&["vault-1", "vault-2"]).into()].into();
             return Command::WriteProvider(Box::new(ProviderWrite { expected, provider, shares_credentials_with }));
         }

@@ -4,8 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     State,
-    id::{KeyId, Revision},
-    levels::TENANT_SHARES,
+    id::{FeatureLevel, KeyId, Revision},
     plan::crl,
     revocation::crl::{
         Crl, CrlCommand, CrlGap, CrlRecord, DatacenterCrlReport,
@@ -36,7 +35,7 @@ impl Chooser<'_> {
                 self.crl(state, signer)
             }
             1..3 => self.crl_report(state, peer),
-            3 | 4 if state.cluster().supports(TENANT_SHARES) => {
+            3 | 4 if state.cluster().supports(FeatureLevel(5)) => {
                 let subscriber = Subscriber::new(id, state.revisions().crl_revision(), self.now.plus(DAY));
                 CrlCommand::SubscribeWithToken(subscriber, ProgramToken::from(&management_token()))
             }

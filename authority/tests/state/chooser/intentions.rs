@@ -2,7 +2,8 @@
 
 use carrack_authority::{
     Command, State,
-    access::intention::{Action, Effect, Intention},
+    access::intention::{Action, Effect, Intention, Party, ServicePort},
+    id::FeatureLevel,
 };
 use uuid::Uuid;
 
@@ -24,8 +25,17 @@ impl Chooser<'_> {
         }
     }
 
-    fn row(&mut self, destination: &str, source: &str) -> Intention {
-        let mut row = intention(source, destination, self.of(&[Action::Allow, Action::Deny]));
+    fn destination(&mut self) -> Party {
+        if self.level_max >= FeatureLevel(6) && self.once_in(4) {
+            let port = self.of(&[80_u16, 9090]).try_into().unwrap();
+            return Party::Port(ServicePort::new(&name("db"), port));
+        }
+        party(self.of(&PARTIES))
+    }
+
+    fn row(&mut self, destination: &Party, source: &str) -> Intention {
+        let action = self.of(&[Action::Allow, Action::Deny]);
+        let mut row = Intention { destination: destination.clone(), ..intention(source, "*", action) };
         if self.once_in(4) {
             row.effect = Effect::Permissions(vec![permission(Action::Allow, "/"), permission(Action::Deny, "/x")]);
         }
@@ -40,27 +50,26 @@ impl Chooser<'_> {
     }
 
     fn intention(&mut self, state: &State) -> Command {
-        let destination = self.of(&PARTIES);
+        let destination = self.destination();
         let source = self.of(&PARTIES);
-        let row = self.row(destination, source);
+        let row = self.row(&destination, source);
 
         let found = state.access().intentions().exact(&row.destination, &row.source).map(|found| found.modified);
         Command::PutIntention { expected: self.expected(found), intention: Box::new(row) }
     }
 
     fn service_intentions(&mut self, state: &State) -> Command {
-        let destination = self.of(&PARTIES);
+        let destination = self.destination();
         let sources = PARTIES.iter().filter(|_| self.once_in(2)).copied().collect::<Vec<_>>();
-        let intentions = sources.into_iter().map(|source| self.row(destination, source)).collect();
+        let intentions = sources.into_iter().map(|source| self.row(&destination, source)).collect();
 
-        let destination = party(destination);
         let expected = self.expected(Some(state.destination_revision(&destination)));
         let expected = self.of(&[None, Some(expected)]);
         Command::PutServiceIntentions { expected, destination, intentions }
     }
 
     fn intention_deletion(&mut self, state: &State) -> Command {
-        let destination = party(self.of(&PARTIES));
+        let destination = self.destination();
         let source = party(self.of(&PARTIES));
         if self.once_in(2) {
             return Command::DeleteIntention { destination, source };

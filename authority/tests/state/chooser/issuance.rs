@@ -5,13 +5,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State,
     access::acl::PolicyId,
-    id::{NodeId, Serial},
+    id::{FeatureLevel, NodeId, Serial},
     issuance::{
         Grant, Holder, HolderId, Issuance, Review, ServiceAccount,
         issuer::{Issuer, IssuerPhase, SignedIssuer},
         service_names::NameAssignment,
     },
-    levels::{EXTENDED_NAMES, RELEASED_LEAVES},
     roots::root::RootPhase,
     spiffe::{Identity, SpiffeId, SpiffePath},
     time::Timestamp,
@@ -46,7 +45,7 @@ impl Chooser<'_> {
             8 => self.issuer_request(state),
             9 => self.signed_issuer(state),
             10..12 => self.service_names(state),
-            12 if state.cluster().supports(RELEASED_LEAVES) && !self.once_in(3) => self.release_command(state),
+            12 if state.cluster().supports(FeatureLevel(5)) && !self.once_in(3) => self.release_command(state),
             12 => Command::for_leaf(self.issuance(state, service), self.names()),
             _ => match self.pick(
                 state.issuance().named_services().all().filter(|named| SERVICES.contains(&named.service.as_str())),
@@ -172,7 +171,7 @@ impl Chooser<'_> {
         let expected = self.expected(found.map(|found| found.modified));
         let mut assignment = NameAssignment { expected, service, names: self.names(), takes_over: self.once_in(3) };
 
-        if state.cluster().supports(EXTENDED_NAMES) {
+        if state.cluster().supports(FeatureLevel(5)) {
             match self.below(6) {
                 0 => return Command::AssignDelegatedNames(assignment),
                 1 => {

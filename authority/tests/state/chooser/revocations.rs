@@ -2,9 +2,8 @@
 
 use carrack_authority::{
     Command, State,
-    id::NodeId,
+    id::{FeatureLevel, NodeId},
     issuance::issuer::IssuerReference,
-    levels::{AUDITED_FORCE, PROVIDER_CREDENTIALS, TENANT_SHARES, WITHDRAWN_ISSUERS},
     revocation::{Revocation, exposure::Dismissal},
     roots::root::Ca,
     time::Timestamp,
@@ -18,13 +17,13 @@ impl Chooser<'_> {
         let reason = self.reason();
         let removed = self.pick(state.removed_datacenters()).map_or(datacenter_name(peer), |removed| removed.name);
 
-        if state.cluster().supports(WITHDRAWN_ISSUERS) && self.once_in(4) {
+        if state.cluster().supports(FeatureLevel(5)) && self.once_in(4) {
             let id = self.pick(state.issuer_certificates().map(|(id, _)| id)).unwrap_or(key_id("x"));
             let root = self.any_root(state, Ca::Mesh);
             let issuer =
                 IssuerReference { id, key_identifier: id, root, serial: serial(900), not_after: self.now.plus(DAY) };
 
-            if state.cluster().supports(AUDITED_FORCE) && self.once_in(3) {
+            if state.cluster().supports(FeatureLevel(6)) && self.once_in(3) {
                 return Command::ForceIssuerWithdrawal(issuer);
             }
             return if self.once_in(2) { Command::DrainIssuer(issuer) } else { Command::WithdrawIssuer(issuer) };
@@ -35,7 +34,7 @@ impl Chooser<'_> {
                 let Revocation { serial, until, .. } = self.revocation(state);
                 Command::RevokeLeaf { serial, until, reason }
             }
-            2 if state.cluster().supports(TENANT_SHARES) => {
+            2 if state.cluster().supports(FeatureLevel(5)) => {
                 Command::RevokeForwardedLeaves(datacenter_name(peer), vec![self.revocation(state)])
             }
             2..4 => Command::RevokeLeaves((0..=self.below(2)).map(|_| self.revocation(state)).collect()),
@@ -55,7 +54,7 @@ impl Chooser<'_> {
             },
             9..11 => Command::RevokeDatacenter { name: removed, includes_member: self.once_in(2), reason },
             11 => Command::RemoveDatacenter { name: datacenter_name(peer) },
-            12 if state.cluster().supports(PROVIDER_CREDENTIALS) => Command::Dismiss(Dismissal::ProviderCredentials),
+            12 if state.cluster().supports(FeatureLevel(5)) => Command::Dismiss(Dismissal::ProviderCredentials),
             12..15 => Command::Dismiss(Dismissal::Datacenter(removed)),
             _ => Command::Dismiss(Dismissal::Root(self.any_root(state, Ca::Mesh))),
         }

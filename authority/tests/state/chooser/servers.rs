@@ -4,7 +4,6 @@ use carrack_authority::{
     Command, State,
     cluster::member::{AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
     id::{FeatureLevel, NodeId, Revision},
-    levels::CREDENTIAL_HOLDERS,
     roots::root::Ca,
     time::Timestamp,
 };
@@ -103,7 +102,7 @@ impl Chooser<'_> {
         let leaving = state.cluster().members().find(|member| member.is_leaving).map(|member| member.node);
         let any = self.any_node(state);
         if leaving.is_none() && !self.once_in(4) {
-            if state.cluster().supports(CREDENTIAL_HOLDERS) && self.once_in(2) {
+            if state.cluster().supports(FeatureLevel(6)) && self.once_in(2) {
                 return Command::RemoveLostServer { node: any };
             }
             return Command::RequestRemoval { node: any };

@@ -3,8 +3,7 @@
 use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
-    id::Revision,
-    levels::{PAUSED_PROMOTION, PRIMARY_HISTORY, PROMOTION_LIMITS, SWITCHOVER},
+    id::{FeatureLevel, Revision},
     recovery::{
         command::RecoveryCommand,
         promotion::PromotionLimit,
@@ -27,15 +26,15 @@ impl Chooser<'_> {
                 let key = self.of(&[sealed, RootKeyLocation::Provider("vault-1".into())]);
                 Command::RestoreRootKey { root: self.any_root(state, Ca::Mesh), key }
             }
-            5 if state.cluster().supports(PAUSED_PROMOTION) => Command::PromotePaused,
+            5 if state.cluster().supports(FeatureLevel(5)) => Command::PromotePaused,
             4..6 => {
                 let root_key = self.once_in(2).then(|| (self.any_root(state, Ca::Mesh), self.sealed(state)));
                 Command::Promote { root_key }
             }
             6 => self.reattachment(peer),
-            7..9 if state.cluster().supports(PROMOTION_LIMITS) => self.promotion_limit(state, peer),
-            9..11 if state.cluster().supports(SWITCHOVER) => self.switchover_step(state, peer).into(),
-            11..14 if state.cluster().supports(PRIMARY_HISTORY) => self.recovery_command(state, peer).into(),
+            7..9 if state.cluster().supports(FeatureLevel(5)) => self.promotion_limit(state, peer),
+            9..11 if state.cluster().supports(FeatureLevel(5)) => self.switchover_step(state, peer).into(),
+            11..14 if state.cluster().supports(FeatureLevel(6)) => self.recovery_command(state, peer).into(),
             _ => self.reunification(state, peer),
         }
     }

@@ -43,6 +43,10 @@ impl Replicas {
                 self.history.record_server(member.node);
             }
             Operation::Recover { .. } => {}
+            Operation::Revert => {
+                self.reloaded = reload(after);
+                self.history = self.history_at_backup.clone();
+            }
         }
 
         self.history.check(after);

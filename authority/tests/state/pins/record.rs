@@ -1,6 +1,8 @@
 //! Selects the steps of a new pinned sequence. Like a fuzzer, it generates many candidates and keeps those that show
 //! new behavior, so the fixture stays small. The existing pins do not depend on this module or on the generator.
 
+mod recoveries;
+
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +21,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use super::{PinnedStep, encode::encode};
+pub(super) use self::recoveries::{rollback_steps, succession_steps};
+use super::{PinnedStep, encode::encode, replay::subcommand};
 use crate::{
     chooser::{Generator, seeded_numbers},
     command_kinds::command_kind,
@@ -31,7 +34,7 @@ use crate::{
 /// Later feature levels have more commands, and therefore get more candidates.
 const CANDIDATES_PER_LEVEL: usize = 4000;
 
-/// The number of candidates that are tried after each step of a switchover.
+/// The number of candidates that are tried after each step of a scripted procedure.
 const CANDIDATES_PER_PHASE: usize = 1500;
 
 /// Excludes the commands with oversized fields, which would dominate the size of a fixture.
@@ -68,19 +71,19 @@ pub(super) fn switchover_steps(level: u32) -> Vec<PinnedStep> {
         recorder.keep(step);
     }
 
-    recorder.advance_switchover(0, SwitchoverCommand::Freeze { to: name("dc2") });
+    recorder.advance(0, SwitchoverCommand::Freeze { to: name("dc2") });
     let id = recorder.scenario.sites[0].state.recovery().frozen_by().unwrap().clone();
 
     recorder.replicate(0, 1);
-    recorder.advance_switchover(1, SwitchoverCommand::Verify(id.clone()));
+    recorder.advance(1, SwitchoverCommand::Verify(id.clone()));
     let cursors = recorder.scenario.sites[1].state.switchover_report().cursors;
-    recorder.advance_switchover(0, SwitchoverCommand::Fence { id: id.clone(), cursors });
+    recorder.advance(0, SwitchoverCommand::Fence { id: id.clone(), cursors });
 
-    recorder.advance_switchover(1, SwitchoverCommand::Promote { id: id.clone(), root_key: None });
-    recorder.advance_switchover(1, SwitchoverCommand::Confirm(id.clone()));
+    recorder.advance(1, SwitchoverCommand::Promote { id: id.clone(), root_key: None });
+    recorder.advance(1, SwitchoverCommand::Confirm(id.clone()));
     for site in [0, 2] {
         let primary = recorder.scenario.sites[1].state.own_datacenter().unwrap();
-        recorder.advance_switchover(site, SwitchoverCommand::Reattach { id: id.clone(), primary });
+        recorder.advance(site, SwitchoverCommand::Reattach { id: id.clone(), primary });
         recorder.replicate(1, site);
     }
 
@@ -119,12 +122,12 @@ impl Recorder {
 
         let mut behaviors = Vec::new();
         for (proposal, outcome) in step.operation.proposals().iter().zip(&applied.outcomes) {
-            behaviors.push(hash((command_kind(&proposal.command), outcome_code(outcome))));
+            behaviors.push(hash((kind(&proposal.command), outcome_code(outcome))));
         }
 
         // The effect of a batch or of a jump in time is nearly always new, so only that of a single command counts.
         if applied.outcomes.len() == 1 && after.cluster().clock().jumps == before.cluster().clock().jumps {
-            let command = step.operation.proposals().first().map(|proposal| command_kind(&proposal.command));
+            let command = step.operation.proposals().first().map(|proposal| kind(&proposal.command));
             let changed = changed_tables(&before, after);
             let is_backup = matches!(step.operation, Operation::Backup);
             let context =
@@ -193,14 +196,18 @@ impl Recorder {
         self.seen.len() > known
     }
 
-    /// Applies a step of a switchover, and then tries other operations in the resulting phase.
-    fn advance_switchover(&mut self, site: usize, step: SwitchoverCommand) {
-        let operation = Operation::from_commands(START, [step.into()]);
-        assert!(
-            self.scenario.sites[site].clone().perform(&operation).outcomes.iter().all(is_accepted),
-            "{operation:?}"
-        );
+    /// Applies a command that must be accepted.
+    fn accept(&mut self, site: usize, command: impl Into<Command>) {
+        let operation = Operation::from_commands(START, [command.into()]);
+        let outcomes = self.scenario.sites[site].clone().perform(&operation).outcomes;
+        assert!(outcomes.iter().all(is_accepted), "{operation:?}: {outcomes:?}");
+
         self.keep(Step { site, operation });
+    }
+
+    /// Applies a step of a scripted procedure, and then tries other operations in the resulting phase.
+    fn advance(&mut self, site: usize, step: impl Into<Command>) {
+        self.accept(site, step);
 
         self.seen.clear();
         self.add_trials(site);
@@ -213,11 +220,12 @@ impl Recorder {
                 continue;
             }
 
-            // The other sequences cover the rejections that do not depend on a switchover.
+            // The other sequences cover the rejections that do not depend on the phase.
             let outcome = self.scenario.sites[site].fork().perform(&step.operation).outcomes.remove(0);
             let code = outcome_code(&outcome);
-            if is_accepted(&outcome) || code == "writes_frozen" || matches!(proposal.command, Command::Switchover(_)) {
-                let behavior = hash((command_kind(&proposal.command), code));
+            let is_step = matches!(proposal.command, Command::Switchover(_) | Command::Recovery(_));
+            if is_accepted(&outcome) || code == "writes_frozen" || is_step {
+                let behavior = hash((kind(&proposal.command), code));
                 self.keep_trial_if_new(site, step.operation, [behavior]);
             }
         }
@@ -327,6 +335,10 @@ fn trial_operations(site: &Site) -> Vec<(&'static str, Operation)> {
     trials
 }
 
+fn kind(command: &Command) -> (&'static str, Option<&'static str>) {
+    (command_kind(command), subcommand(command))
+}
+
 fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
@@ -337,6 +349,7 @@ fn table_id(record: &StateRecord) -> u64 {
         StateRecord::Root(ca, _) => hash(ca),
         StateRecord::Crl(record) => hash(discriminant(record)),
         StateRecord::Acme(record) => hash(discriminant(record)),
+        StateRecord::Recovery(record) => hash(discriminant(record)),
         _ => 0,
     };
     hash((discriminant(record), part))

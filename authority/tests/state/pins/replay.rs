@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{Outcome, State, WatchKey};
+use carrack_authority::{Command, Outcome, State, WatchKey, state::StateRecord};
 use sha2::{Digest as _, Sha256};
 
 use super::{
@@ -20,7 +20,19 @@ use crate::scenario::{DATACENTERS, Operation, Scenario, Step, is_accepted, outco
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
     pub(super) accepted_commands: BTreeSet<&'static str>,
+    pub(super) accepted_subcommands: BTreeSet<&'static str>,
     pub(super) records: BTreeSet<&'static str>,
+    pub(super) recovery_records: BTreeSet<&'static str>,
+}
+
+/// Returns the serde name of the nested variant, if `command` is one of those that group a subject's commands.
+pub(super) fn subcommand(command: &Command) -> Option<&'static str> {
+    match command {
+        Command::Party(nested) => encode(nested).variant,
+        Command::Person(nested) => encode(nested).variant,
+        Command::Recovery(nested) => encode(nested).variant,
+        _ => None,
+    }
 }
 
 pub(super) struct Replay<'a> {
@@ -67,6 +79,7 @@ impl<'a> Replay<'a> {
             let command = encode(&proposal.command).variant.unwrap();
             if is_accepted(outcome) {
                 self.coverage.accepted_commands.insert(command);
+                self.coverage.accepted_subcommands.extend(subcommand(&proposal.command));
             }
             words.push(describe_outcome(command, outcome));
         }
@@ -83,6 +96,9 @@ impl<'a> Replay<'a> {
             if encoded.variant != previous_variant {
                 self.coverage.records.extend(encoded.variant);
                 previous_variant = encoded.variant;
+            }
+            if let StateRecord::Recovery(nested) = &record {
+                self.coverage.recovery_records.extend(encode(nested).variant);
             }
         }
 
