@@ -132,6 +132,7 @@ impl QueryDefinition {
 
 /// A stored query. It belongs to one datacenter and to no namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "ExtendedQuery")]
 pub struct PreparedQuery {
     pub id: QueryId,
     /// Unique ignoring case, and never in the form of an ID. A template without a name matches every name.
