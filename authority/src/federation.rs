@@ -358,7 +358,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns the CA table, in the form that every release can read if the rotation settings are the defaults.
+    /// Returns the CA table, in the variant without rotation settings if they are the defaults.
     pub fn ca(table: CaTable, controls: EmergencyControls, settings: RotationSettings) -> Self {
         if settings == RotationSettings::default() {
             Self::CaAndSwitches(Box::new(table), controls)
@@ -390,7 +390,7 @@ impl Change {
         }
     }
 
-    /// Returns a batch of tokens, in the form that every release can read if none of them has a creator.
+    /// Returns a batch of tokens, in the variant without creators if none of them has one.
     pub fn tokens(
         page: Option<Page>,
         put: Vec<Token>,
@@ -412,7 +412,7 @@ impl Change {
         }
     }
 
-    /// Returns the table of datacenters, in the form that every release can read if no promotion is forbidden.
+    /// Returns the table of datacenters, in the variant without limits if no promotion is forbidden.
     pub fn datacenters(known: Vec<KnownDatacenter>, forbidden_promotions: BTreeSet<Name>) -> Self {
         if forbidden_promotions.is_empty() {
             Self::DatacentersAndServers(known)
@@ -421,7 +421,7 @@ impl Change {
         }
     }
 
-    /// Returns a batch of the revocations table, in the form that every release can read if it has no tombstones.
+    /// Returns a batch of the revocations table, in the variant without tombstones if it has none.
     pub fn revocations(page: Option<Page>, put: Vec<Revocation>, tombstones: Vec<Tombstone>) -> Self {
         if tombstones.is_empty() {
             Self::Revocations { page, put }

@@ -8,6 +8,7 @@ use carrack_authority::{
     federation::{Change, Cursor, Datacenter, DatacenterInfo, KnownServers, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     key::{Der, PublicKey},
+    levels::readers::PeerTooOld,
     roots::{mesh::ProxyReport, root::Root, rotation::RotationProgress},
     spiffe::Name,
     time::Timestamp,
@@ -37,18 +38,12 @@ pub trait Log: Send + Sync {
     /// meaningful on the leader.
     fn absent_servers(&self) -> BTreeSet<NodeId>;
 
-    /// Computes a digest of the records in a replicated table that a datacenter at feature level `reads` receives. A
-    /// fully synced secondary gets the same digest as the primary. Returns `None` if the table has no digest.
+    /// Computes a digest of the records in a replicated table. A fully synced secondary gets the same digest as the
+    /// primary. Returns `None` if the table has no digest.
     ///
     /// The digest covers the records that expire after `ending_after`. With `None`, it covers those that never expire.
     /// The computation does not block the async runtime.
-    fn digest(
-        &self,
-        state: State,
-        table: Table,
-        reads: FeatureLevel,
-        ending_after: Option<Timestamp>,
-    ) -> BoxFuture<'_, Option<Digest>>;
+    fn digest(&self, state: State, table: Table, ending_after: Option<Timestamp>) -> BoxFuture<'_, Option<Digest>>;
 
     /// Proposes a command, and returns its outcome once this server has applied it.
     fn propose(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Outcome, LogError>>;
@@ -104,7 +99,7 @@ pub struct Announcement {
     pub facts: DatacenterInfo,
     /// The datacenter's server list.
     pub servers: KnownServers,
-    /// The datacenter's feature level. It cannot read records from a higher level.
+    /// The datacenter's feature level.
     pub reads: FeatureLevel,
     /// The pending namespace deletions that the datacenter confirms. It no longer issues certificates in these
     /// namespaces.
@@ -128,8 +123,8 @@ pub struct ReplicationStream {
 
 /// A secondary's client for the primary datacenter.
 pub trait PrimaryPort: Send + Sync {
-    /// Opens a replication stream for a table, starting at the cursor `from`. Records above the feature level `reads`
-    /// are omitted.
+    /// Opens a replication stream for a table, starting at the cursor `from`. `reads` is this datacenter's feature
+    /// level.
     fn watch_table<'a>(
         &'a self,
         primary: &'a Datacenter,
@@ -191,6 +186,9 @@ pub enum WanError {
     /// The datacenter is overloaded and did not process the request.
     #[error("datacenter `{datacenter}` is busy: {reason}")]
     Busy { datacenter: Name, reason: String },
+    /// The primary's feature level is too low, so the request was not sent.
+    #[error(transparent)]
+    TooOld(PeerTooOld),
     /// The datacenter's response is malformed.
     #[error("datacenter `{datacenter}` sent a response that cannot be read: {reason}")]
     Unreadable { datacenter: Name, reason: String },

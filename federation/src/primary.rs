@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     federation::{Change, Cursor, RemoteIssuer, Table, TableUpdate, next_update, table_keys},
-    id::{FeatureLevel, Revision},
+    id::Revision,
     key::Der,
     recovery::switchover::SwitchoverPhase,
     roots::root::RootPhase,
@@ -59,13 +59,12 @@ fn refused(reason: impl Into<String>) -> PrimaryError {
     PrimaryError::Refused(reason.into())
 }
 
-/// Streams a table's changes from the secondary's cursor, omitting records above the feature level `reads`. The stream
-/// ends when this server can no longer confirm the committed state.
+/// Streams a table's changes from the secondary's cursor. The stream ends when this server can no longer confirm the
+/// committed state.
 pub fn stream_table(
     log: Arc<dyn Log>,
     table: Table,
     from: Cursor,
-    reads: FeatureLevel,
 ) -> impl Stream<Item = Result<ReplicationMessage, PrimaryError>> + Send + 'static {
     async_stream::try_stream! {
         let mut cursor = from;
@@ -90,30 +89,15 @@ pub fn stream_table(
         // Send the first message immediately, so that the secondary knows that the stream is open.
         let mut heartbeat_at = Instant::now();
         let opened_at = Instant::now();
-        let mut denied_services = Vec::new();
         let mut last_digest_at: Option<Instant> = None;
         loop {
             // A switchover can make this datacenter a secondary while the stream is open.
             require_primary(&state)?;
 
-            // The history does not have the changes that deny a whole service in an older datacenter, so only a full
-            // sync delivers them.
             let primary_revision = Revision(state.index());
-            if table == Table::Intentions {
-                let former = std::mem::replace(&mut denied_services, state.services_denied_at(reads));
-                state = state.replicated_at(reads);
-
-                if denied_services != former {
-                    cursor = Cursor::default();
-                    let digests = TableDigests::default();
-                    yield ReplicationMessage { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digests };
-                }
-            }
-
             if let Some(TableUpdate { change, to, is_all }) = next_update(&state, table, &cursor) {
                 cursor = to;
                 heartbeat_at = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
-                let change = change.readable_at(reads);
                 yield ReplicationMessage { change, to, is_all, primary_revision, digests: TableDigests::default() };
 
                 // A constantly changing table never sends the heartbeats that carry digests, so send them here. They
@@ -121,7 +105,7 @@ pub fn stream_table(
                 let is_digest_due = last_digest_at.unwrap_or(opened_at).elapsed() >= DIGEST_INTERVAL;
                 if is_digest_due && next_update(&state, table, &cursor).is_none() {
                     last_digest_at = Some(Instant::now());
-                    let digests = compute_digests(&*log, &state, table, reads).await;
+                    let digests = compute_digests(&*log, &state, table).await;
                     if digests != TableDigests::default() {
                         yield ReplicationMessage { change: Change::Nothing, to, is_all: true, primary_revision, digests };
                     }
@@ -148,7 +132,7 @@ pub fn stream_table(
                 let primary_revision = Revision(state.index());
                 let mut digests = TableDigests::default();
                 if last_digest_at.is_none_or(|at| at.elapsed() >= DIGEST_INTERVAL) {
-                    digests = compute_digests(&*log, &state, table, reads).await;
+                    digests = compute_digests(&*log, &state, table).await;
                     last_digest_at = Some(Instant::now());
                 }
                 yield ReplicationMessage { change: Change::Nothing, to: cursor, is_all: true, primary_revision, digests };
@@ -157,11 +141,10 @@ pub fn stream_table(
     }
 }
 
-async fn compute_digests(log: &dyn Log, state: &State, table: Table, reads: FeatureLevel) -> TableDigests {
+async fn compute_digests(log: &dyn Log, state: &State, table: Table) -> TableDigests {
     let after = log.cluster_time().max(state.now()).plus(DIGEST_EXPIRY_MARGIN);
-    let state = state.clone().replicated_at(reads);
-    let permanent = log.digest(state.clone(), table, reads, None).await;
-    let expiring = log.digest(state, table, reads, Some(after)).await;
+    let permanent = log.digest(state.clone(), table, None).await;
+    let expiring = log.digest(state.clone(), table, Some(after)).await;
     TableDigests { permanent, expiring: expiring.map(|digest| (after, digest)) }
 }
 
@@ -189,6 +172,11 @@ pub fn check_may_replicate(state: &State, datacenter: &Name) -> Result<(), Prima
         )));
     }
     Ok(())
+}
+
+/// Rejects a request that carries no feature level, if the secondary has reported one that is too low.
+pub fn check_reported_level(state: &State, datacenter: &Name) -> Result<(), PrimaryError> {
+    state.too_old_secondary(datacenter).map_or(Ok(()), |too_old| Err(refused(too_old.to_string())))
 }
 
 fn require_primary(state: &State) -> Result<(), PrimaryError> {
@@ -227,6 +215,8 @@ pub async fn sign_issuer(
     if state.federation().datacenter(datacenter).is_none() {
         return Err(refused(format!("the datacenter `{datacenter}` is not a member of this federation")));
     }
+    // A secondary that cannot replicate would keep issuing without the primary's revocations.
+    check_reported_level(&state, datacenter)?;
 
     let csr = VerifiedIssuerCsr::verify(request.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| refused(error.to_string()))?;

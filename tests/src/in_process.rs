@@ -12,7 +12,9 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{issuance::issuer::IssuerPhase, spiffe::Name, time::Timestamp};
+use carrack_authority::{
+    id::FeatureLevel, issuance::issuer::IssuerPhase, plan::upgrade::upgrade, spiffe::Name, time::Timestamp,
+};
 use carrack_base::{
     config,
     config::{Config, Layers, LogFormat, LogSettings, Purpose},
@@ -65,6 +67,8 @@ pub struct InProcessNode {
     pub name: String,
     /// The server's wall clock.
     pub clock: SkewedClock,
+    /// The highest feature level that the server claims to support when it next starts.
+    pub supports: FeatureLevel,
     /// The server, while it runs.
     pub server: Option<Server>,
     config: Config,
@@ -103,7 +107,13 @@ impl InProcessNode {
         let layers = Layers { file: None, environment, flags, ..Layers::default() };
         let config = config::load(&layers, Purpose::Bootstrap).expect("invalid settings").config;
 
-        Self { name: name.into(), clock: SkewedClock::default(), server: None, config }
+        Self {
+            name: name.into(),
+            clock: SkewedClock::default(),
+            supports: FeatureLevel::SUPPORTED,
+            server: None,
+            config,
+        }
     }
 
     /// Returns the path of the data directory.
@@ -133,7 +143,7 @@ impl InProcessNode {
         let name = self.name.clone();
         let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} hit a fatal error: {reason}"));
         let wall_clock = Arc::new(self.clock.clone());
-        let ports = ServerPorts { wall_clock, fatal, ..ServerPorts::for_host()? };
+        let ports = ServerPorts { wall_clock, fatal, supports: self.supports, ..ServerPorts::for_host()? };
 
         self.server = Some(Server::start(self.config.clone(), start, ports).await?);
         Ok(())
@@ -158,7 +168,21 @@ impl InProcessNode {
 impl Datacenter {
     /// Forms a datacenter of `size` servers, and waits until all of them can issue certificates.
     pub async fn form(size: usize) -> anyhow::Result<Self> {
-        Self::bootstrap(size, "dc1", Settings::new(), StartMode::Bootstrap).await
+        Self::bootstrap(size, "dc1", Settings::new(), StartMode::Bootstrap, FeatureLevel::SUPPORTED).await
+    }
+
+    /// Forms a datacenter of one server at the previous release's feature level, and upgrades that server.
+    pub async fn form_mid_upgrade(name: &str, start: StartMode) -> anyhow::Result<Self> {
+        let mut datacenter = Self::bootstrap(1, name, Settings::new(), start, FeatureLevel::OLDEST).await?;
+
+        let node = &mut datacenter.nodes[0];
+        node.stop().await;
+        node.supports = FeatureLevel::SUPPORTED;
+        node.start(StartMode::Restart).await?;
+
+        let replica = &node.running().context().replica;
+        until("the server has announced its feature level", || upgrade(&replica.state().state).can_finish()).await?;
+        Ok(datacenter)
     }
 
     /// Like [`Self::form`], for a secondary datacenter with extra settings.
@@ -172,14 +196,21 @@ impl Datacenter {
         let datacenter = Name::parse("datacenter", name)?;
         let token = create_federation_token(context, datacenter, TOKEN_TTL_DEFAULT).await?.0;
         let settings = settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
-        Self::bootstrap(size, name, settings, StartMode::BootstrapSecondary(token)).await
+        Self::bootstrap(size, name, settings, StartMode::BootstrapSecondary(token), FeatureLevel::SUPPORTED).await
     }
 
-    async fn bootstrap(size: usize, name: &str, settings: Settings, start: StartMode) -> anyhow::Result<Self> {
+    async fn bootstrap(
+        size: usize,
+        name: &str,
+        settings: Settings,
+        start: StartMode,
+        level: FeatureLevel,
+    ) -> anyhow::Result<Self> {
         show_logs();
 
         let directory = tempfile::tempdir()?;
         let mut first = InProcessNode::new(NAMES[0], name, &settings, directory.path());
+        first.supports = level;
         first.start(start).await?;
 
         let mut datacenter = Self { nodes: vec![first], name: name.into(), settings, directory };
@@ -192,7 +223,13 @@ impl Datacenter {
 
     /// Adds a server, and waits until all servers are voters and can issue certificates.
     pub async fn add(&mut self, name: &str) -> anyhow::Result<()> {
+        self.add_at(name, FeatureLevel::SUPPORTED).await
+    }
+
+    /// Like [`Self::add`], for a server that claims to support at most `level`.
+    pub async fn add_at(&mut self, name: &str, level: FeatureLevel) -> anyhow::Result<()> {
         let mut node = InProcessNode::new(name, &self.name, &self.settings, self.directory.path());
+        node.supports = level;
         let first = self.nodes[0].running().context();
         let token = create_join_token(first, Name::parse("node name", name)?, TOKEN_TTL_DEFAULT, None, None).await?.0;
 

@@ -18,7 +18,6 @@ use crate::{
         service_names::{AssignedNames, ServiceNamesKey},
         trust::{FederatedBundle, JwtKey},
     },
-    levels::PRIMARY_HISTORY,
     outcome::WatchKey,
     parameters::Parameters,
     revocation::{
@@ -104,9 +103,9 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
         Table::Tokens => record_table_update::<TokenRecord>(state, from),
         Table::Intentions => record_table_update::<Intention>(state, from),
         Table::Revocations => record_table_update::<RevocationRecord>(state, from),
-        Table::RevokedIssuers => whole_table_update(state, table, from, || {
-            Change::Withdrawals(Box::new(state.withdrawals())).readable_at(state.cluster().feature_level())
-        }),
+        Table::RevokedIssuers => {
+            whole_table_update(state, table, from, || Change::Withdrawals(Box::new(state.withdrawals())))
+        }
     }
 }
 
@@ -184,11 +183,7 @@ fn full_sync_page<R: Record>(state: &State, from: Cursor) -> TableUpdate {
 
     // Equal copies must have equal cursors, or one would seem to have changes that the other lacks. Revision zero would
     // start another full sync.
-    let revision = if state.cluster().supports(PRIMARY_HISTORY) {
-        R::history(state).last().max(Revision(1))
-    } else {
-        from.reading.unwrap_or_default()
-    };
+    let revision = R::history(state).last().max(Revision(1));
 
     let page = Page { after: from.after, upto: None };
     let to = Cursor { revision, reading: None, after: None };

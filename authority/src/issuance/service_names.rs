@@ -18,8 +18,7 @@ use uuid::Uuid;
 
 use self::host_index::HostIndex;
 use crate::{
-    id::{FeatureLevel, Revision},
-    levels::{COMMON_NAMES, EXTENDED_NAMES},
+    id::Revision,
     outcome::Rejection,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, service_name},
     time::Timestamp,
@@ -150,19 +149,6 @@ impl AssignedNames {
     /// Returns whether the service's certificates may contain a name.
     pub fn permits(&self, name: &LeafName) -> bool {
         self.names.iter().any(|own| own.permits(name))
-    }
-
-    /// Removes the names that a datacenter at `level` cannot read.
-    #[must_use]
-    pub fn readable_at(mut self, level: FeatureLevel) -> Self {
-        let is_readable = |name: &LeafName| {
-            (level >= EXTENDED_NAMES || !LeafName::is_extended(name.as_str()))
-                && (level >= COMMON_NAMES || name.as_common().is_none())
-        };
-
-        self.names.retain(is_readable);
-        self.released.retain(|name, _| is_readable(name));
-        self
     }
 
     /// Returns the record in its released form, or `None` if it has anything but plain DNS names.

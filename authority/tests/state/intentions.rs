@@ -11,7 +11,6 @@ use carrack_authority::{
         permission::{JwtProvider, JwtRequirement},
     },
     id::{FeatureLevel, NodeId, Revision},
-    levels::readers::is_readable,
     state::StateRecord,
 };
 use uuid::Uuid;
@@ -333,8 +332,6 @@ fn a_foreign_source_needs_feature_level_3() {
             assert_eq!((is_too_low, rows(&state, "web").len()), (level == 2, usize::from(level == 3)), "{source}");
         }
     }
-
-    assert!(!is_readable(&allow("spiffe://partner.test/billing", "web"), FeatureLevel(2)));
 }
 
 /// Returns the revision of the last change to any intention that can match a connection to this service.

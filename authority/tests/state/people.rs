@@ -7,8 +7,8 @@ use carrack_authority::{
         login::{AuthMethod, OIDC},
         people::{CredentialId, DerivedCredential, OTHER_NAMES_MAX, OidcAccount, Person, PersonCommand, PersonId},
     },
-    federation::{Change, Cursor, Table, next_update},
-    id::{FeatureLevel, Revision},
+    federation::Table,
+    id::Revision,
     issuance::{Grant, Issuance},
     plan::offboarding::{leaves_to_revoke, surviving_tokens},
     time::Timestamp,
@@ -219,14 +219,4 @@ fn a_secondary_learns_a_new_name_although_the_sign_in_has_ended() {
     let known = secondary.access().people().find(alice()).unwrap();
     assert!(known.has_name("STRASSE@Example.com") && known.has_name("Name-199") && known.has_name("1"));
     assert_eq!(known.other_names.len(), OTHER_NAMES_MAX);
-}
-
-#[test]
-fn an_older_secondary_receives_the_tokens_without_their_creators() {
-    let (mut primary, _) = federation();
-    accept(&mut primary, sign_in(2, person("1", "alice")));
-
-    let change = next_update(&primary, Table::Tokens, &Cursor::default()).unwrap().change;
-    assert_eq!(change.creators().len(), 1);
-    assert!(matches!(change.readable_at(FeatureLevel(5)), Change::Tokens { put, .. } if put.len() == 2));
 }

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, State,
-    federation::{Change, Cursor, KnownServers, Table, next_update},
+    federation::KnownServers,
     id::{FeatureLevel, NodeId},
     levels::readers::Reader,
     recovery::promotion::{ClaimRefusal, FORBIDDEN_PROMOTIONS_MAX, PromotionLimit},
@@ -115,9 +115,6 @@ fn a_secondary_at_level_4_prevents_only_the_restriction_of_other_datacenters() {
     let mut state = primary_at(5, 4);
     assert!(refused(&mut state, forbid("dc3")).contains("dc2"));
     done(&mut state, forbid("dc2"));
-
-    let update = next_update(&state, Table::Datacenters, &Cursor::default()).unwrap();
-    assert!(matches!(update.change.readable_at(FeatureLevel(4)), Change::DatacentersAndServers(_)));
 }
 
 #[test]

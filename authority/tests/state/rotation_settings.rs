@@ -5,7 +5,6 @@ use std::time::Duration;
 use carrack_authority::{
     Command, State,
     federation::{Change, Cursor, RotationSettings, Table, next_update},
-    id::FeatureLevel,
     plan::rotate::{ScheduleBlocker, due_rotation, schedule_blocker},
     roots::{mesh::MeshConfirmation, rotation::RotationCause},
 };
@@ -52,14 +51,12 @@ fn each_change_replicates_and_survives_a_promotion() {
 }
 
 #[test]
-fn the_settings_are_sent_only_if_both_datacenters_use_level_5() {
-    for (primary_level, secondary_level) in [(4, 5), (5, 4)] {
-        let [mut dc1, ..] = federation_at(primary_level);
-        done(&mut dc1, Command::SetRotationPeriod { period: Some(PERIOD) });
+fn the_settings_are_sent_only_from_level_5() {
+    let [mut dc1, ..] = federation_at(4);
+    done(&mut dc1, Command::SetRotationPeriod { period: Some(PERIOD) });
 
-        let update = next_update(&dc1, Table::Ca, &Cursor::default()).unwrap();
-        assert!(matches!(update.change.readable_at(FeatureLevel(secondary_level)), Change::CaAndSwitches(..)));
-    }
+    let update = next_update(&dc1, Table::Ca, &Cursor::default()).unwrap();
+    assert!(matches!(update.change, Change::CaAndSwitches(..)));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use carrack_authority::{
         EMPTY_HEAD,
         service_names::{NAMES_MAX, NameAssignment, RELEASED_MAX},
     },
-    levels::readers::{Reader, is_readable},
+    levels::readers::Reader,
     revocation::REASON_BYTES_MAX,
     spiffe::Name,
     x509::leaf_name::LeafName,
@@ -222,7 +222,7 @@ fn a_common_name_is_owned_and_released_like_the_dns_name_with_its_text() {
 }
 
 #[test]
-fn a_common_name_needs_level_4_in_every_datacenter_and_is_withheld_from_an_older_one() {
+fn a_common_name_needs_level_4_in_every_datacenter() {
     let mut primary = state_at_latest_level();
     admit_dc2(&mut primary);
     let reader = Reader::Datacenter(name("dc2"), SECONDARY);
@@ -237,16 +237,13 @@ fn a_common_name_needs_level_4_in_every_datacenter_and_is_withheld_from_an_older
 
     let change = next_update(&primary, Table::Policies, &Cursor::default()).unwrap().change;
     assert_eq!(change.assigned_names()[0].names, dns(&["CN=app", "web.internal"]));
-    let older = change.readable_at(FeatureLevel(3));
-    assert!(is_readable(&older, FeatureLevel(3)));
-    assert_eq!(older.assigned_names()[0].names, dns(&["web.internal"]));
 
     let restored = State::from_records(primary.to_records()).unwrap();
     assert!(restored.issuance().named_services().all().eq(primary.issuance().named_services().all()));
 }
 
 #[test]
-fn wildcards_addresses_and_lifetimes_need_level_5_and_are_withheld_from_an_older_datacenter() {
+fn wildcards_addresses_and_lifetimes_need_level_5_in_every_datacenter() {
     for entry in ["*.web.internal", "IP=10.0.0.0/24", "TTL=7200", "SUFFIX=shop.internal"] {
         let mut primary = state_at_latest_level();
         admit_dc2(&mut primary);
@@ -261,8 +258,6 @@ fn wildcards_addresses_and_lifetimes_need_level_5_and_are_withheld_from_an_older
         done(&mut primary, command);
 
         let change = next_update(&primary, Table::Policies, &Cursor::default()).unwrap().change;
-        let older = change.readable_at(FeatureLevel(4));
-        assert!(is_readable(&older, FeatureLevel(4)));
-        assert_eq!(older.assigned_names()[0].names, dns(&["CN=app"]));
+        assert_eq!(change.assigned_names()[0].names, dns(&[entry, "CN=app"]));
     }
 }

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    federation::{Change, Table, next_update},
     id::{FeatureLevel, NodeId},
     issuance::issuer::IssuerReference,
-    levels::readers::{Reader, is_readable},
+    levels::readers::Reader,
     plan::{
         reissue::{DEFAULT_RENEWAL_RATE, early_renewal_window},
         renew::{OwnIssuerStatus, own_issuers},
@@ -65,7 +64,7 @@ fn a_withdrawal_needs_level_5_in_every_datacenter_and_does_not_count_as_a_compro
 }
 
 #[test]
-fn an_older_datacenter_receives_neither_the_tombstone_nor_a_root_crl_with_entries() {
+fn a_root_crl_has_no_entries_while_a_datacenter_is_at_level_4() {
     let listed = |state: &State| {
         let contents = next_root_crl(state, state.roots().mesh().active().unwrap(), START).unwrap().unwrap();
         Vec::from_iter(contents.entries.into_keys())
@@ -73,10 +72,6 @@ fn an_older_datacenter_receives_neither_the_tombstone_nor_a_root_crl_with_entrie
     let mut state = issuing();
     raise(&mut state);
     done(&mut state, Command::WithdrawIssuer(first_issuer()));
-
-    let change: Change = next_update(&state, Table::Revocations, &Default::default()).unwrap().change;
-    assert!(!is_readable(&change, FeatureLevel(4)));
-    assert!(is_readable(&change.readable_at(FeatureLevel(4)), FeatureLevel(4)));
 
     admit_dc2(&mut state);
     announce_level(&mut state, 4);

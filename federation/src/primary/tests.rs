@@ -125,13 +125,7 @@ impl Log for MemoryLog {
     }
 
     /// Uses the number of tokens as a fake digest.
-    fn digest(
-        &self,
-        state: State,
-        _table: Table,
-        _reads: FeatureLevel,
-        _ending_after: Option<Timestamp>,
-    ) -> BoxFuture<'_, Option<Digest>> {
+    fn digest(&self, state: State, _table: Table, _ending_after: Option<Timestamp>) -> BoxFuture<'_, Option<Digest>> {
         async move { Some(Digest([u8::try_from(state.access().acl().tokens().count()).unwrap(); 32])) }.boxed()
     }
 
@@ -141,7 +135,7 @@ impl Log for MemoryLog {
 }
 
 fn tokens(log: &Arc<MemoryLog>, from: Cursor) -> BoxStream<'static, Result<ReplicationMessage, PrimaryError>> {
-    stream_table(log.clone(), Table::Tokens, from, FeatureLevel::SUPPORTED).boxed()
+    stream_table(log.clone(), Table::Tokens, from).boxed()
 }
 
 async fn next_message(stream: &mut BoxStream<'static, Result<ReplicationMessage, PrimaryError>>) -> ReplicationMessage {
@@ -203,7 +197,7 @@ async fn local_token_writes_do_not_suppress_heartbeats() {
 #[tokio::test(start_paused = true)]
 async fn datacenter_list_is_sent_immediately_then_rate_limited() {
     let log = MemoryLog::bootstrapped();
-    let mut stream = stream_table(log.clone(), Table::Datacenters, Cursor::default(), FeatureLevel::SUPPORTED).boxed();
+    let mut stream = stream_table(log.clone(), Table::Datacenters, Cursor::default()).boxed();
 
     let started_at = Instant::now();
     next_message(&mut stream).await;
@@ -215,7 +209,7 @@ async fn datacenter_list_is_sent_immediately_then_rate_limited() {
             for number in 0..100 {
                 let addresses =
                     Addresses { wan: Some(format!("x:{number}")), raft: "x:8300".into(), grpc: "x:8503".into() };
-                log.apply(Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel(1) });
+                log.apply(Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel::SUPPORTED });
                 sleep(Duration::from_millis(100)).await;
             }
         }

@@ -296,8 +296,7 @@ impl SecondaryMachine {
         output
     }
 
-    /// Closes all streams after the feature level is raised. They reopen at the cursors that `State::apply` has reset,
-    /// and so fetch the records that were omitted at the old level.
+    /// Closes all streams after the feature level is raised. They reopen at the cursors that `State::apply` has reset.
     fn check_level_change(&mut self, state: &State) -> Vec<Action> {
         let level = state.cluster().feature_level();
         if std::mem::replace(&mut self.level, level) == level {

@@ -285,7 +285,7 @@ impl StreamReader {
                 return Ok(());
             }
 
-            if digests != TableDigests::default() && self.has_digest_mismatch(digests, to, reads).await {
+            if digests != TableDigests::default() && self.has_digest_mismatch(digests, to).await {
                 // The state machine closes this stream and reopens it from the beginning.
                 self.send(Input::DigestMismatch(self.table, to)).await;
                 self.proceeds.recv().await;
@@ -296,7 +296,7 @@ impl StreamReader {
     }
 
     /// Returns whether the fully synced local replica differs from the primary's digests.
-    async fn has_digest_mismatch(&self, digests: TableDigests, to: Cursor, reads: FeatureLevel) -> bool {
+    async fn has_digest_mismatch(&self, digests: TableDigests, to: Cursor) -> bool {
         let state = self.log.state();
         if state.federation().replication_progress(self.table).cursor != to {
             return false;
@@ -306,8 +306,7 @@ impl StreamReader {
         let expiring =
             digests.expiring.filter(|(after, _)| state.now() < *after).map(|(after, digest)| (Some(after), digest));
         for (expiring_after, digest) in permanent.into_iter().chain(expiring) {
-            if self.log.digest(state.clone(), self.table, reads, expiring_after).await.is_some_and(|own| own != digest)
-            {
+            if self.log.digest(state.clone(), self.table, expiring_after).await.is_some_and(|own| own != digest) {
                 return true;
             }
         }

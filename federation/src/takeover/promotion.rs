@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Rejection, State,
     federation::Datacenter,
-    levels::{PRIMARY_HISTORY, TAKEOVER},
     recovery::{history::PrimaryHistory, promotion::RoleReport},
     roots::root::Root,
     spiffe::Name,
@@ -24,7 +23,7 @@ pub trait RolePort: Send + Sync {
     /// Returns whether the servers of `datacenter` respond, but reject this datacenter as unknown.
     fn is_unknown_to<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
 
-    /// Returns the role of `datacenter`, or `None` if it is unreachable or runs an older release.
+    /// Returns the role of `datacenter`, or `None` if the query fails.
     fn role<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<Role>>;
 }
 
@@ -33,7 +32,7 @@ pub trait RolePort: Send + Sync {
 pub struct Role {
     /// Whether the datacenter acts as a primary, according to one server's possibly stale state.
     pub is_primary: bool,
-    /// The linearizable report, or `None` if the datacenter is below feature level 6 or has no leader.
+    /// The linearizable report, or `None` if the datacenter has no leader, or is too old to send one.
     pub report: Option<RoleReport>,
 }
 
@@ -95,7 +94,6 @@ pub async fn review(port: &dyn RolePort, state: &State, options: ReviewOptions) 
     }
 
     let root = state.root_after_promotion()?;
-    state.cluster().require(TAKEOVER)?;
     let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
     let (primary, own) = primary.zip(state.cluster().identity()).ok_or(PromotionError::UnknownPrimary)?;
 
@@ -121,7 +119,7 @@ pub async fn review(port: &dyn RolePort, state: &State, options: ReviewOptions) 
 
 /// Returns the history of `primary` if it is this datacenter's secondary, so that the federation has no primary.
 async fn history_if_mutual(port: &dyn RolePort, state: &State, primary: &Datacenter) -> Option<PrimaryHistory> {
-    let own = state.cluster().identity().filter(|_| state.cluster().supports(PRIMARY_HISTORY))?;
+    let own = state.cluster().identity()?;
     let report = query_role(port, primary).await?.report?;
 
     (report.primary?.cluster == own.id).then_some(report.history)

@@ -10,7 +10,6 @@ use carrack_authority::{
     Command, Rejection, State,
     federation::{Datacenter, DatacenterInfo, Table},
     id::{Digest, FeatureLevel},
-    levels::{PRIMARY_HISTORY, TAKEOVER},
     recovery::command::RecoveryCommand,
     time::Timestamp,
 };
@@ -79,16 +78,12 @@ impl Reattachment<'_> {
         match phase {
             Phase::Unconfirmed => self.switch(state).await,
             Phase::Switched => self.join(state).await,
-            Phase::Spent => self.spend(state).await,
+            Phase::Spent => self.spend().await,
             Phase::Finished => Ok(phase),
         }
     }
 
-    async fn spend(&self, state: &State) -> Result<Phase, ReattachError> {
-        if !state.cluster().supports(PRIMARY_HISTORY) {
-            return Ok(Phase::Spent);
-        }
-
+    async fn spend(&self) -> Result<Phase, ReattachError> {
         self.commit(RecoveryCommand::SpendToken(self.secret).into()).await?;
         Ok(Phase::Finished)
     }
@@ -130,24 +125,23 @@ impl Reattachment<'_> {
         }
 
         let is_superseded = state.cluster().identity().is_some_and(|own| superseded.contains(&own.id));
-        // A federation with an older release has no history, and a switchover there leaves no other trace.
+        // A switchover from before the history was started has left no other trace.
         let is_member =
             state.federation().datacenter(&primary.name).is_some_and(|member| member.cluster == primary.cluster);
 
         // The operator's token overrides the histories. The issuer need not be known here, and this datacenter need not
         // remember the promotion that made it a second primary.
         let steps_down = state.cluster().primary().is_none()
-            && state.cluster().supports(PRIMARY_HISTORY)
             && (is_superseded || is_member || state.recovery().history().last_handover().is_some());
 
-        match state.cluster().require(TAKEOVER).map(|()| state.check_may_reattach()) {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) if steps_down => {}
+        match state.check_may_reattach() {
+            Ok(()) => {}
+            Err(_) if steps_down => {}
             // The successor has not fenced this former primary yet.
-            Ok(Err(_)) if is_superseded => {
+            Err(_) if is_superseded => {
                 self.commit(Command::Supersede { datacenter: primary.name.clone(), cluster: primary.cluster }).await?;
             }
-            Ok(Err(rejection)) | Err(rejection) => return Ok(ignore_token(&rejection.to_string())),
+            Err(rejection) => return Ok(ignore_token(&rejection.to_string())),
         }
 
         // An earlier run may have switched already, and then recorded its position in the former primary's log.
@@ -186,7 +180,6 @@ impl Reattachment<'_> {
             )));
         }
 
-        state.cluster().require(TAKEOVER)?;
         self.commit(Command::Reattach { primary: Box::new(primary), is_successor: true }).await?;
 
         tracing::info!("resuming the unfinished join with the federation token (--join-primary)");

@@ -38,7 +38,7 @@ fn named_successor(state: &State, primary: &Datacenter, report: &RoleReport) -> 
     let successor = report.primary.as_ref()?;
     let is_own = state.cluster().is_own_datacenter(&successor.name);
 
-    // A switchover has its own command, which also works below feature level 6.
+    // A switchover has its own command.
     let has_switched_over = report.switchover.as_ref().is_some_and(|switchover| {
         switchover.phase == SwitchoverPhase::Reattached && switchover.id.from == primary.name
     });

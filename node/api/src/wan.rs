@@ -16,8 +16,9 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
+    id::FeatureLevel,
     issuance::trust::JwtKey,
-    levels::readers::{Reader, level_from_wire},
+    levels::readers::{PeerTooOld, Reader},
     recovery::promotion::PromotionLimit,
     roots::{mesh::ProxyAnnouncement, partners::BundleHost},
     x509::ServerId,
@@ -109,6 +110,31 @@ impl WanService {
     /// Refuses a secondary while another one may still hand back its revocation.
     fn check_not_on_hold(&self, state: &State) -> Result<(), Status> {
         self.parts.rollback.hold_reason(state).map_or(Ok(()), |reason| Err(Status::unavailable(reason)))
+    }
+
+    /// Refuses a secondary whose feature level is too low. The level is recorded first, so that `carrack status` reports
+    /// the secondary, and the requests that carry no level are refused too.
+    async fn check_level(&self, state: &State, peer: &ServerId, level: FeatureLevel) -> Result<(), Status> {
+        if level >= FeatureLevel::OLDEST {
+            return Ok(());
+        }
+
+        if !callers::is_revoked(state, peer)
+            && let Err(status) = self.record_level(peer, level).await
+        {
+            log::info!(datacenter = %peer.datacenter, %level, reason = status.message(), "cannot record the feature \
+                level of another datacenter");
+        }
+        Err(Status::failed_precondition(PeerTooOld::datacenter(&peer.datacenter, level).to_string()))
+    }
+
+    async fn record_level(&self, peer: &ServerId, level: FeatureLevel) -> Result<(), Status> {
+        let reader = Reader::Datacenter(peer.datacenter.clone(), peer.cluster);
+        let update = self.state().cluster().reader_level_update(reader, level);
+        match update {
+            Some(command) => self.record(command).await,
+            None => Ok(()),
+        }
     }
 
     async fn record(&self, command: Command) -> Result<(), Status> {
@@ -204,6 +230,7 @@ impl WanService {
 
         let state = self.state();
         callers::check_may_read(&state, &peer, table)?;
+        self.check_level(&state, &peer, FeatureLevel(message.reads)).await?;
         primary::check_may_replicate(&state, &peer.datacenter).map_err(status)?;
         self.check_not_on_hold(&state)?;
 
@@ -213,7 +240,7 @@ impl WanService {
 
         // The caller can be revoked while the stream is open.
         let log = self.parts.log.clone();
-        let updates = primary::stream_table(log.clone(), table, from, level_from_wire(message.reads));
+        let updates = primary::stream_table(log.clone(), table, from);
         let responses = tables::responses(updates, permit, self.parts.stopped.clone());
         let permitted =
             responses.map(move |response| callers::check_may_read(&log.state(), &peer, table).and(response));
@@ -270,13 +297,7 @@ impl WanService {
             self.record(update).await?;
         }
 
-        let reader = Reader::Datacenter(peer.datacenter, peer.cluster);
-        if let Some(update) =
-            self.parts.log.state().cluster().reader_level_update(reader, level_from_wire(message.reads))
-        {
-            self.record(update).await?;
-        }
-
+        self.record_level(&peer, FeatureLevel(message.reads)).await?;
         Ok(Response::new(AnnounceResponse {}))
     }
 
@@ -296,6 +317,7 @@ impl WanService {
     async fn stand(&self, request: Request<StandRequest>) -> Result<Response<StandResponse>, Status> {
         let peer = peer(&request)?;
         self.parts.shares.for_datacenter(&peer.datacenter).admit_rotation_progress()?;
+        primary::check_reported_level(&self.state(), &peer.datacenter).map_err(status)?;
 
         let mut message = request.into_inner();
         let report = proxy_report_from_wire(message.proxies.take().unwrap_or_default()).map_err(malformed)?;

@@ -59,11 +59,8 @@ pub struct DatacenterEntry {
     pub issuers: Option<usize>,
     /// In the primary, when the last of the `Issuers` expires.
     pub issuers_until: Option<String>,
-    /// In the primary, the feature level that the datacenter supports.
+    /// In the primary, the datacenter's feature level, once it has reported one.
     pub feature_level: Option<u32>,
-    /// In the primary, the numbers of `Policies`, `Tokens` and `Intentions` that are not replicated to the datacenter
-    /// because its feature level is too low.
-    pub withheld: Option<WithheldCounts>,
     /// Whether an operator has forbidden the datacenter's promotion.
     #[serde(default)]
     pub no_promotion: bool,
@@ -74,7 +71,7 @@ pub struct DatacenterEntry {
     pub round_trip_microseconds: Option<u64>,
 }
 
-/// The number of records that are not replicated to a datacenter, because its release would misinterpret them.
+/// The number of records that are not replicated to a datacenter. Never sent.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct WithheldCounts {
@@ -204,7 +201,7 @@ pub struct FederationTokenRequest {
     pub external_addresses: Vec<String>,
     /// Up to 11 addresses of the primary's WAN ports, in the same format. Default: the hosts in `ExternalAddresses`.
     pub external_wan_addresses: Vec<String>,
-    /// Forbids the datacenter's promotion. Needs feature level 5. Default: the name's current policy stays in effect.
+    /// Forbids the datacenter's promotion. Default: the name's current policy stays in effect.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_promotion: bool,
 }

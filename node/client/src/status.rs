@@ -83,25 +83,9 @@ pub struct StatusResponse {
     /// The same problems, each with its stable code.
     #[serde(default)]
     pub problem_details: Vec<ProblemEntry>,
-    /// The same problems grouped by cause, most urgent first. Older releases omit this field.
+    /// The same problems grouped by cause, most urgent first.
     #[serde(default)]
     pub causes: Vec<Cause>,
-}
-
-impl StatusResponse {
-    /// Returns the causes. An older server sends none, so each of its problems becomes one.
-    pub fn causes_or_problems(&self) -> Vec<Cause> {
-        if !self.causes.is_empty() {
-            return self.causes.clone();
-        }
-
-        let ungrouped = self.problems.iter().enumerate().map(|(position, message)| Cause {
-            summary: message.clone(),
-            problems: self.problem_details.get(position).cloned().into_iter().collect(),
-            ..Cause::default()
-        });
-        ungrouped.collect()
-    }
 }
 
 /// One thing that is wrong, with every problem that follows from it.
@@ -330,6 +314,10 @@ pub struct UpgradeStatus {
     /// The servers that do not support `NewestFeatureLevel`.
     #[serde(default)]
     pub older_servers: Vec<OlderServer>,
+    /// Describes the other datacenters and the agents that are refused because their feature level is too low. The level
+    /// cannot be raised while there are any.
+    #[serde(default)]
+    pub old_peers: Vec<String>,
 }
 
 /// A server that does not support the newest feature level in the cluster.

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{Command, WatchKey, backoff::Backoff, levels::CRLS, plan::renew::RECHECK_INTERVAL};
+use carrack_authority::{Command, WatchKey, backoff::Backoff, plan::renew::RECHECK_INTERVAL};
 use carrack_base::{keys::server_keys::ServerKeys, log};
 use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
@@ -46,8 +46,8 @@ pub fn tasks(context: &Arc<ServerContext>, keys: Arc<ServerKeys>) -> Vec<Arc<dyn
     all.map(|task| Arc::new(OptInTask { task, failures: AtomicU32::new(0) }) as Arc<dyn Task>).into()
 }
 
-/// Runs a task from the feature level of CRLs. Its failures appear in `carrack status` only if there are subscribers,
-/// because a provider or a primary that cannot supply CRLs affects no other verifier.
+/// Runs a task whose failures appear in `carrack status` only if there are subscribers, because a provider or a
+/// primary that cannot supply CRLs affects no other verifier.
 struct OptInTask {
     task: Box<dyn Task>,
     failures: AtomicU32,
@@ -68,10 +68,6 @@ impl Task for OptInTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            if !observed.state.cluster().supports(CRLS) {
-                return Ok(Step::Idle(RECHECK_INTERVAL));
-            }
-
             let has_subscribers = observed.state.revocation().has_crl_subscribers(observed.state.cluster());
             match self.task.step(observed).await {
                 Err(error) if !has_subscribers => {

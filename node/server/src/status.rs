@@ -13,6 +13,7 @@ pub(crate) mod lagging_parties;
 pub mod lingering_leaves;
 pub mod lost_changes;
 pub mod meshes;
+pub mod old_peers;
 pub(crate) mod pod_names;
 mod postdated_leaves;
 pub mod problems;
@@ -28,7 +29,7 @@ use carrack_authority::{
     State,
     cluster::member::Member,
     issuance::issuer::{Issuer, IssuerPhase},
-    plan::upgrade::{UpgradeProgress, upgrade},
+    plan::upgrade::upgrade,
     roots::root::Root,
 };
 use carrack_client::status::{
@@ -86,7 +87,7 @@ pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
         snapshot_index: summary.snapshot,
         snapshot_transfers: snapshot_transfers::entries(state, &summary),
         feature_level: state.cluster().feature_level().0,
-        upgrade: Some(upgrade(state)).filter(UpgradeProgress::is_in_progress).as_ref().map(upgrade_status),
+        upgrade: upgrade(state).is_in_progress().then(|| upgrade_status(context, state)),
         log_time: context.now().to_string(),
         clock_ready: summary.is_clock_ready,
         halted: state.cluster().is_halted(),
@@ -172,14 +173,18 @@ fn issuer_condition(state: &State, issuer: &Issuer) -> Option<&'static str> {
     }
 }
 
-pub fn upgrade_status(upgrade: &UpgradeProgress) -> UpgradeStatus {
+pub fn upgrade_status(context: &ServerContext, state: &State) -> UpgradeStatus {
+    let upgrade = upgrade(state);
+    let old_peers = Vec::from_iter(old_peers::problems(context, state).into_iter().map(|problem| problem.message));
+
     let older = upgrade.older.iter();
     let older = older.map(|(name, level)| OlderServer { node_name: name.to_string(), feature_level: level.0 });
     UpgradeStatus {
         feature_level: upgrade.level.0,
         newest_feature_level: upgrade.newest.0,
-        can_finish: upgrade.can_finish(),
+        can_finish: upgrade.can_finish() && old_peers.is_empty(),
         older_servers: older.collect(),
+        old_peers,
     }
 }
 

@@ -44,10 +44,6 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
         states
             .iter()
             .all(|state| state.access().acl().token_count() == 1 && state.federation().datacenters().count() == 2)
-            && states[0]
-                .federation()
-                .datacenters()
-                .all(|datacenter| states[0].cluster().forwards_digests_to(datacenter))
     })
     .await?;
 
@@ -116,11 +112,6 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
     assert_eq!(primary.any().client().send("GET", path, None).unwrap().status, 403);
 
     // The primary executes a global write itself, and the client can then read it in the secondary.
-    wait::until("dc2 to announce its feature level", || {
-        let level = dc1.read("/v1/carrack/federation")?["Datacenters"][0]["FeatureLevel"].clone();
-        wait::holds(level == FeatureLevel::SUPPORTED.0, || level.to_string())
-    });
-
     let created = dc1.send("PUT", "/v1/acl/policy?dc=dc2", Some(&json!({ "Name": "global" }))).unwrap();
     let request = created.header("x-carrack-request-id").unwrap();
     let record = audit::one(&primary, &["--request-id", request]);

@@ -4,12 +4,8 @@ use std::{num::NonZeroU16, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Action, Effect, Intention, Party};
-use crate::{
-    id::FeatureLevel,
-    levels::NAMESPACES,
-    spiffe::{Name, service_name},
-};
+use super::{Intention, Party};
+use crate::spiffe::{Name, service_name};
 
 /// One port of a service. The name is in lowercase, because destinations are case-insensitive.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -87,26 +83,6 @@ impl Intention {
     /// Returns whether the intention applies to connections to `port`, given that it applies to their service.
     pub(super) fn covers_port(&self, port: Option<NonZeroU16>) -> bool {
         self.destination.port().is_none_or(|own| port == Some(own))
-    }
-
-    /// Returns whether the intention names a port, and can deny a connection or a request.
-    pub fn restricts_port(&self) -> bool {
-        self.destination.port().is_some() && (self.effect != Effect::Action(Action::Allow) || self.jwt.is_some())
-    }
-
-    /// Returns the intention that replaces this port's restriction for a reader at `level`, which does not know ports.
-    /// It denies the whole service, unless the reader has another intention for that service.
-    pub fn to_service_denial(&self, service: &Party, level: FeatureLevel) -> Self {
-        Self {
-            destination: service.clone(),
-            source: if level >= NAMESPACES { Party::Everywhere } else { Party::Any },
-            effect: Effect::Action(Action::Deny),
-            jwt: None,
-            description: "Replaces the intentions for ports, which need a newer release.".into(),
-            meta: Default::default(),
-            legacy_id: None,
-            ..*self
-        }
     }
 }
 

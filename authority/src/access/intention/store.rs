@@ -9,8 +9,8 @@ use std::{iter, ops::Bound, sync::Arc};
 use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
-use super::{Action, Effect, Intention, IntentionKey, Party, Source};
-use crate::{access::acl::namespace::NamespaceCounts, id::FeatureLevel, spiffe::Name};
+use super::{Intention, IntentionKey, Party, Source};
+use crate::{access::acl::namespace::NamespaceCounts, spiffe::Name};
 
 /// All intentions of a datacenter. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
@@ -124,35 +124,6 @@ impl Intentions {
     pub fn ports_of<'a>(&'a self, service: &Name) -> impl Iterator<Item = &'a Party> + Clone + use<'a> {
         let ports = self.ports.get(&service.to_lowercase());
         Vec::from_iter(ports.into_iter().flatten()).into_iter()
-    }
-
-    /// Returns an intention that restricts a port of `service`, if there is one.
-    pub fn port_restriction(&self, service: &Name) -> Option<&Arc<Intention>> {
-        self.ports_of(service).flat_map(|port| self.for_destination(port)).find(|intention| intention.restricts_port())
-    }
-
-    /// Returns each service with a restricted port, and one of the intentions that restrict it.
-    pub fn port_restrictions(&self) -> impl Iterator<Item = (&Name, &Arc<Intention>)> {
-        self.ports.keys().filter_map(|service| Some((service, self.port_restriction(service)?)))
-    }
-
-    /// Returns the intentions for a datacenter at `level`, which does not know ports. They deny every client of a
-    /// service with a restricted port.
-    pub(crate) fn with_restricted_services_denied(&self, level: FeatureLevel) -> Self {
-        let mut denied = self.clone();
-
-        for (service, restriction) in self.port_restrictions() {
-            let destination = self.stored_spelling(&Party::Service(service.clone()));
-            for intention in self.for_config_entry(&destination) {
-                denied.put(Arc::new(Intention { effect: Effect::Action(Action::Deny), ..Intention::clone(intention) }));
-            }
-
-            let denial = restriction.to_service_denial(&destination, level);
-            if self.find_by_key(denial.key()).is_none() {
-                denied.put(Arc::new(denial));
-            }
-        }
-        denied
     }
 
     /// Returns every spelling (upper- and lowercase variant) under which `destination` may be stored, starting with the

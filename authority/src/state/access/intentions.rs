@@ -10,10 +10,14 @@ use crate::{
         bounds::{self, DESTINATION_BYTES_MAX, INTENTIONS_MAX, PORTS_MAX, SERVICE_INTENTIONS_BYTES_MAX},
     },
     federation::{Page, Table},
-    id::{FeatureLevel, Revision},
-    levels::{FOREIGN_SOURCES, PORT_INTENTIONS, SOURCE_ORDER},
+    id::Revision,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, ClusterState, FederationState, Revisions, apply_context::ChangedDestination, check},
+    state::{
+        ApplyContext, ClusterState, FederationState, Revisions,
+        apply_context::ChangedDestination,
+        check,
+        replay::{FOREIGN_SOURCES, PORT_INTENTIONS, SOURCE_ORDER},
+    },
 };
 
 /// The name for an intention in error messages, such as the one with which a secondary datacenter rejects a write.
@@ -347,11 +351,6 @@ impl AccessState {
             any_case_key,
             has_intentions_in_any_case: self.intentions.has_entry(owner) || has_ports,
         });
-    }
-
-    /// See [`Intentions::with_restricted_services_denied`].
-    pub(in crate::state) fn deny_restricted_services(&mut self, level: FeatureLevel) {
-        self.intentions = self.intentions.with_restricted_services_denied(level);
     }
 
     pub(in crate::state) fn check_replicated_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {

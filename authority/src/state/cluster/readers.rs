@@ -5,13 +5,19 @@ use super::ClusterState;
 use crate::{
     Command,
     cluster::agent::LAGGING_NAMED_MAX,
-    federation::Datacenter,
     id::FeatureLevel,
-    levels::{FIRST, POD_AGENTS, READERS, TOKEN_DIGESTS, readers::Reader},
+    levels::readers::Reader,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, FederationState, check},
+    state::{
+        ApplyContext, FederationState, check,
+        replay::{FIRST, POD_AGENTS, READERS},
+    },
 };
+
+/// The recorded level of a reader that has reported the level which [`ClusterState::level_of`] assumes without a record.
+/// `apply` would not store that level itself, so the reader could not be distinguished from one that has not reported.
+const CONFIRMED_DEFAULT: FeatureLevel = FeatureLevel(0);
 
 impl ClusterState {
     /// Returns the highest feature level that another datacenter or an agent has reported.
@@ -25,20 +31,32 @@ impl ClusterState {
         }
     }
 
-    /// Returns whether this is the primary, and must send `datacenter` a token's digest instead of its secret.
-    pub fn forwards_digests_to(&self, datacenter: &Datacenter) -> bool {
-        let reader = Reader::Datacenter(datacenter.name.clone(), datacenter.cluster);
-        self.primary().is_none() && self.level_of(&reader) >= TOKEN_DIGESTS
+    /// Like [`Self::level_of`], but returns `None` if the reader has not reported a level to this datacenter.
+    pub fn reported_level(&self, reader: &Reader) -> Option<FeatureLevel> {
+        self.readers.contains_key(reader).then(|| self.level_of(reader).max(FIRST))
     }
 
     /// Returns the command that records the feature level of another datacenter or an agent. Returns `None` if the
     /// recorded level is up to date, or if this datacenter's own level is too low.
     pub fn reader_level_update(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
-        let recorded = self.level_of(&reader);
-        // A datacenter cannot lower its level. A compromised one could claim that, to receive token secrets again.
-        let is_downgrade = matches!(reader, Reader::Datacenter(..)) && recorded >= TOKEN_DIGESTS && reads < recorded;
-        let may_be_written = self.supports(READERS) && !is_downgrade;
-        (may_be_written && recorded != reads).then_some(Command::AnnounceReader { reader, reads })
+        if !self.supports(READERS) {
+            return None;
+        }
+
+        let default = match &reader {
+            Reader::Agent(key) if self.proven_pod(key).is_some() => POD_AGENTS,
+            _ => FIRST,
+        };
+        let reads = reads.max(default);
+
+        let Some(recorded) = self.reported_level(&reader) else {
+            let reads = if reads == default { CONFIRMED_DEFAULT } else { reads };
+            return Some(Command::AnnounceReader { reader, reads });
+        };
+
+        // A datacenter cannot lower its level, so a lower one comes from a delayed request or a compromised server.
+        let is_outdated = matches!(reader, Reader::Datacenter(..)) && reads < recorded;
+        (reads != recorded && !is_outdated).then_some(Command::AnnounceReader { reader, reads })
     }
 
     /// Checks that all other datacenters support the level `needs`. The error names those that do not.

@@ -2,8 +2,7 @@
 
 use crate::{
     federation::{EmergencyControls, Page, RemoteIssuer, Table},
-    id::{FeatureLevel, Revision},
-    levels::{TOMBSTONES, WITHDRAWN_ISSUERS, readers::is_readable},
+    id::Revision,
     recovery::takeover::{HANDBACK_HOLD_MAX, HandbackPart},
     revocation::{
         REVOCATIONS_PER_BATCH_MAX, Revocation,
@@ -42,13 +41,7 @@ impl State {
         let batch = |batch: &[Tombstone]| HandbackPart::Tombstones(batch.into());
         parts.extend(recoveries.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
         parts.push(HandbackPart::Ca { position: position.ca, table, controls });
-
-        // A primary at an older feature level rejects a whole batch that has a newer tombstone.
-        let mut remaining = withdrawals;
-        for level in [TOMBSTONES, WITHDRAWN_ISSUERS, FeatureLevel::SUPPORTED] {
-            let readable = Vec::from_iter(remaining.extract_if(.., |tombstone| is_readable(tombstone, level)));
-            parts.extend(readable.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
-        }
+        parts.extend(withdrawals.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
 
         let issuers = self.issuance.issuers().map(|issuer| RemoteIssuer {
             id: issuer.id,

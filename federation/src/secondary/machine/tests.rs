@@ -322,7 +322,7 @@ async fn datacenter_is_announced_at_startup_after_each_change_and_periodically()
     assert_eq!((announced(&machine.poll(&state, later)), machine.status().unannounced.clone()), (None, None));
 
     let addresses = Addresses { raft: "x:8300".into(), grpc: "x:8503".into(), wan: Some("y:8302".into()) };
-    let announce = Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel(1) };
+    let announce = Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel::SUPPORTED };
     propose(&mut state, announce);
     let changed = announced(&machine.poll(&state, later)).expect("a change must be announced");
     assert_eq!(changed.facts.wan_addresses, ["y:8302"]);
@@ -384,7 +384,7 @@ fn admit_server(state: &mut State) -> NodeId {
         store: StoreId([7; 16]),
         addresses: Addresses { raft: "y:8300".into(), grpc: "y:8503".into(), wan: None },
         sealing_recipient: "age1y".into(),
-        supports: FeatureLevel(1),
+        supports: FeatureLevel::SUPPORTED,
         csr: der("csr"),
         public_key,
     };

@@ -8,7 +8,8 @@ use carrack_authority::{
     access::acl::token::federation_secret_digest,
     audit::Actor,
     federation::{AdmitDatacenter, DatacenterInfo},
-    levels::{CRLS, LEAF_LIFETIMES, TAKEOVER},
+    id::FeatureLevel,
+    levels::readers::PeerTooOld,
     recovery::takeover::LostServers,
     spiffe::Name,
     text::redacted::Redacted,
@@ -85,8 +86,7 @@ impl FederationService {
         let request = request.into_inner();
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
-        check_supplies_crls(&state, request.feature_level)?;
-        check_enforces_lifetimes(&state, request.feature_level)?;
+        check_level(&request.datacenter, FeatureLevel(request.feature_level))?;
 
         let token = state.federation().federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
@@ -133,8 +133,7 @@ impl FederationService {
         let request = request.into_inner();
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
-        check_supplies_crls(&state, request.feature_level)?;
-        check_enforces_lifetimes(&state, request.feature_level)?;
+        check_level(&request.datacenter, FeatureLevel(request.feature_level))?;
 
         let admit = AdmitDatacenter {
             secret: federation_secret_digest(&request.secret),
@@ -144,7 +143,7 @@ impl FederationService {
         trail.set_actor(Actor::Datacenter(name.clone()));
 
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        let command = if request.is_reattachment && state.cluster().supports(TAKEOVER) {
+        let command = if request.is_reattachment {
             Command::ReattachDatacenter(Box::new(admit))
         } else {
             Command::AdmitDatacenter(Box::new(admit))
@@ -172,7 +171,7 @@ fn former_primaries(state: &State) -> BTreeSet<Uuid> {
         }
     }
 
-    // Below feature level 6, only this record remains of a switchover.
+    // Only this record remains of a switchover from before the history was started.
     let switched_from = recovery.switchover().and_then(|switchover| state.federation().datacenter(&switchover.id.from));
     clusters.extend(switched_from.map(|former| former.cluster));
 
@@ -180,25 +179,13 @@ fn former_primaries(state: &State) -> BTreeSet<Uuid> {
     clusters
 }
 
-fn check_supplies_crls(state: &State, feature_level: u32) -> Result<(), Status> {
-    if feature_level >= CRLS.0 {
+fn check_level(datacenter: &str, level: FeatureLevel) -> Result<(), Status> {
+    if level >= FeatureLevel::OLDEST {
         return Ok(());
     }
-    let cause = "it has no CRLs until it is upgraded to feature level 4";
-    state.require_no_crl_subscribers("the datacenter", cause).map_err(|rejection| rejection_status(&rejection))
-}
 
-/// An older datacenter would issue every certificate for the full `LeafCertTTL`.
-fn check_enforces_lifetimes(state: &State, feature_level: u32) -> Result<(), Status> {
-    let has_service_ttl = || state.issuance().named_services().all().any(|record| record.ttl().is_some());
-
-    if feature_level < LEAF_LIFETIMES.0 && (state.roots().leaf_lifetimes().default.is_some() || has_service_ttl()) {
-        return Err(Status::failed_precondition(
-            "the datacenter would ignore DefaultLeafTTL and the lifetimes of services; upgrade it to feature level 5, \
-             or remove those settings",
-        ));
-    }
-    Ok(())
+    let name = Name::parse("datacenter", datacenter).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Err(Status::failed_precondition(PeerTooOld::datacenter(&name, level).to_string()))
 }
 
 fn parse_datacenter_facts(request: &JoinFederationRequest) -> Result<DatacenterInfo, Status> {

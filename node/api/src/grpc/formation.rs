@@ -7,7 +7,6 @@ use carrack_authority::{
     Command,
     audit::Actor,
     cluster::{formation::EmptyServer, member::AdmitServer},
-    levels::JOIN_SECRETS,
     spiffe::Name,
 };
 use carrack_base::log;
@@ -117,9 +116,7 @@ impl FormationService {
     ) -> Result<JoinResponse, Status> {
         let read = context.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await;
         let state = &read.map_err(|error| Status::unavailable(error.to_string()))?.state;
-        let allowed =
-            state.cluster().require(JOIN_SECRETS).and_then(|()| state.cluster().check_join_secret(&server.secret));
-        allowed.map_err(|rejection| rejection_status(&rejection))?;
+        state.cluster().check_join_secret(&server.secret).map_err(|rejection| rejection_status(&rejection))?;
         trail.admit(context).await.map_err(|error| Status::unavailable(error.to_string()))?;
 
         if let Some(former) =

@@ -4,7 +4,6 @@ use std::{fmt::Display, time::Duration};
 
 use carrack_authority::{
     State,
-    levels::CRLS,
     revocation::crl::sync::{CrlItem, INVENTORY_KEYS},
     x509::ServerId,
 };
@@ -33,8 +32,8 @@ impl WanService {
         let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
 
-        let is_served = state.cluster().require_primary("the set of CRLs").and_then(|()| state.cluster().require(CRLS));
-        is_served.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+        let is_primary = state.cluster().require_primary("the set of CRLs");
+        is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         Ok(state)
     }
 

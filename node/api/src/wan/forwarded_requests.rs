@@ -6,7 +6,6 @@ use axum::Router;
 use carrack_authority::{
     State,
     id::Revision,
-    levels::PRIMARY_HISTORY,
     recovery::{command::RecoveryCommand, switchover::SwitchoverId},
 };
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
@@ -116,9 +115,6 @@ impl ForwardedRequestService {
         // A server without a leader still responds, because even a stale role prevents a second promotion.
         let local = self.state();
         let mut response = ReportRoleResponse { is_primary: local.cluster().acts_as_primary(), ..Default::default() };
-        if !local.cluster().supports(PRIMARY_HISTORY) {
-            return Ok(Response::new(response));
-        }
 
         let quota = self.shares.for_caller(&local, &peer(&request)?);
         let _permit = quota.try_acquire_forwarded_request()?;

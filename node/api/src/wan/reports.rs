@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    levels::PRIMARY_HISTORY,
     recovery::{
         promotion::{ClaimRefusal, ClaimVerdict},
         takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
@@ -108,7 +107,7 @@ impl Reports {
         );
 
         let state = &applied.state;
-        let inheritance = (awaits_handback && state.cluster().supports(PRIMARY_HISTORY)).then(|| state.inheritance());
+        let inheritance = awaits_handback.then(|| state.inheritance());
         let inheritance = seal_envelope(Kind::Inheritance, inheritance.as_ref())?;
         Ok(Response::new(DatacenterReport { awaits_handback, inheritance, ..datacenter_report(context, state) }))
     }

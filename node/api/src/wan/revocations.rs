@@ -2,12 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{
-    Command, State,
-    levels::{LEAF_REVOCATIONS, TENANT_SHARES},
-    revocation::{DELEGATED_REVOCATIONS_MAX, Revocation},
-    spiffe::Name,
-};
+use carrack_authority::{Command, State, revocation::Revocation, spiffe::Name};
 use carrack_base::log;
 use carrack_federation::Log;
 use carrack_proto::{
@@ -56,29 +51,12 @@ impl WanService {
             return Err(Status::permission_denied("a secondary cannot revoke a certificate that the primary issued"));
         }
 
-        // A compromised secondary must not be able to fill the table.
-        let has_shares = state.cluster().supports(TENANT_SHARES);
-        if !has_shares && state.revocation().revoked_leaves().count() + revocations.len() > DELEGATED_REVOCATIONS_MAX {
-            return Err(Status::failed_precondition(
-                "the remaining revocations are reserved for the primary's operators",
-            ));
-        }
-
         log::warn!(datacenter = %peer.datacenter, server = %peer.node, count = revocations.len(), "a secondary has forwarded \
             its revocations");
-        if has_shares {
-            let admitted = within_share(&state, &peer.datacenter, revocations);
-            self.record(Command::RevokeForwardedLeaves(peer.datacenter, admitted)).await?;
-        } else if state.cluster().supports(LEAF_REVOCATIONS) {
-            self.record(Command::RevokeLeaves(revocations)).await?;
-        } else {
-            for Revocation { serial, until, reason, .. } in
-                revocations.into_iter().filter(|revocation| revocation.until > state.now())
-            {
-                self.record(Command::RevokeLeaf { serial, until, reason }).await?;
-            }
-        }
 
+        // A compromised secondary must not be able to fill the table.
+        let admitted = within_share(&state, &peer.datacenter, revocations);
+        self.record(Command::RevokeForwardedLeaves(peer.datacenter, admitted)).await?;
         Ok(Response::new(ForwardRevocationsResponse {}))
     }
 

@@ -221,8 +221,7 @@ problems! {
     KeysNotEncrypted = "keys_not_encrypted", Warning, Datacenter, "5m":
         "A server stores its private keys in plaintext, although it or another server of the datacenter has a wrapping \
          key.",
-        "Turn on [key encryption](key-encryption.md#turning-it-on) on every server. Below feature level 4, also run \
-         `carrack upgrade finish`.";
+        "Turn on [key encryption](key-encryption.md#turning-it-on) on every server.";
     AuditFailing = "audit_failing", Critical, Datacenter, "1m":
         "A server cannot write its audit log, or cannot copy it to standard output or syslog.",
         "Make the `audit` directory writable, free disk space, or restart the program that reads the copy. See [when \
@@ -386,10 +385,10 @@ problems! {
         "The transparent mTLS of a Kubernetes namespace does not work as its label says, so pods use plaintext or cannot start.",
         "`carrack status` names the first cause and its remedy, and `carrack mtls status` lists all of them. See \
          [transparent mTLS](../reference/transparent.md#problems).";
-    PortIntentionUnsupported = "port_intention_unsupported", Warning, Datacenter, "5m":
-        "An older agent or datacenter denies every client of a service, because an intention restricts one of its ports.",
-        "Upgrade the agent or the datacenter that `carrack status` names, or delete the port's intentions. See \
-         [ports](../reference/intentions.md#ports).";
+    PeerTooOld = "peer_too_old", Critical, Datacenter, "5m":
+        "An agent or another datacenter is refused because its release is too old, so revocations and intentions are not delivered.",
+        "Upgrade the agent or the datacenter that `carrack status` names, or remove it if it no longer exists. In a \
+         datacenter, also run `carrack upgrade finish`. See [upgrading](upgrading.md).";
     TableNearlyFull = "table_nearly_full", Warning, Datacenter, "5m":
         "A replicated table has reached 75 % of its limit. At the limit, clients or revocations fail.",
         "Follow the advice in `carrack status`. See [limits](../reference/limits.md).";

@@ -83,7 +83,7 @@ impl SyncTask {
             self.synced.each_ref().map(|revision| revision.swap(0, Ordering::Relaxed));
         let revision = if local_revision == state.crl_inventory_revision().0 { primary_revision } else { 0 };
 
-        let server = wan.connect_any(primary).await?;
+        let server = wan.connect_primary(primary).await?;
         let request = FetchCrlsRequest { inventory: inventory_to_wire(&state.crl_inventory())?, revision };
         let fetch =
             call_with_timeout(FETCH_TIMEOUT, request, |request| async { server.wan().fetch_crls(request).await });

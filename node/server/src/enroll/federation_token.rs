@@ -26,8 +26,7 @@ use crate::{
     federation::wan::nat::{merge, with_hosts_of},
 };
 
-/// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they
-/// cannot dial.
+/// Marks a WAN address in the token's address list.
 const WAN_PREFIX: &str = "wan=";
 
 const KIND: TokenKind = TokenKind {

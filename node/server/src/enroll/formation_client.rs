@@ -26,7 +26,7 @@ use carrack_proto::server::{self as wire, JoinRequest, JoinResponse, formation_c
 use futures::future::{join_all, ready};
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Status, transport::Channel};
 
 use super::join_secret::JoinSecret;
 
@@ -46,8 +46,6 @@ pub enum PeerClientError {
     Dial(io::Error),
     #[error("{}", describe(.0))]
     Connect(tonic::transport::Error),
-    #[error("the server's release does not support join secrets")]
-    Unsupported,
     #[error("{}", describe_failure(.0))]
     Request(Status),
     #[error("the server did not prove that it knows the join secret")]
@@ -56,12 +54,6 @@ pub enum PeerClientError {
     InvalidReport,
     #[error("the server's response is empty")]
     EmptyResponse,
-}
-
-impl PeerClientError {
-    fn from_status(status: Status) -> Self {
-        if status.code() == Code::Unimplemented { Self::Unsupported } else { Self::Request(status) }
-    }
 }
 
 /// A client for the servers in `server_address`.
@@ -98,7 +90,7 @@ impl PeerClient<'_> {
         let (mut client, binding) = self.connect(address).await?;
         let proof = self.secret.request_proof(binding, &self.config.datacenter);
         let response = call_with_timeout(PROBE_TIMEOUT, proof, |request| client.probe(request)).await;
-        let response = response.map_err(PeerClientError::from_status)?;
+        let response = response.map_err(PeerClientError::Request)?;
 
         self.authenticate(binding, &response.mac)?;
         let Some(empty) = response.empty else { return Ok(Report::Member) };
@@ -111,7 +103,7 @@ impl PeerClient<'_> {
         let proof = Some(self.secret.request_proof(binding, &self.config.datacenter));
         let request = wire::SecretJoinRequest { proof, server: Some(server) };
         let response = call_with_timeout(JOIN_TIMEOUT, request, |request| client.join(request)).await;
-        let response = response.map_err(PeerClientError::from_status)?;
+        let response = response.map_err(PeerClientError::Request)?;
 
         self.authenticate(binding, &response.mac)?;
         response.admitted.ok_or(PeerClientError::EmptyResponse)

@@ -5,11 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_agent::enroll::first_contact::{FirstContact, FirstContactError};
 use carrack_authority::{
-    State, WatchKey,
+    WatchKey,
     federation::{Datacenter, DatacenterInfo},
     id::{FeatureLevel, Revision},
     key::Der,
-    levels::PRIMARY_HISTORY,
     plan::renew::RECHECK_INTERVAL,
     recovery::command::RecoveryCommand,
     roots::root::Ca,
@@ -208,10 +207,8 @@ pub struct JoinPrimaryTask {
 
 impl JoinPrimaryTask {
     /// Deletes the stored token. A copy may stay in the configuration, so the datacenter records that it is spent.
-    async fn forget(&self, state: &State, token: &FederationTokenText) -> Result<(), StepError> {
-        if state.cluster().supports(PRIMARY_HISTORY) {
-            propose(&self.replica, RecoveryCommand::SpendToken(token.digest()).into()).await?;
-        }
+    async fn forget(&self, token: &FederationTokenText) -> Result<(), StepError> {
+        propose(&self.replica, RecoveryCommand::SpendToken(token.digest()).into()).await?;
         Ok(self.keys.delete_federation_token()?)
     }
 }
@@ -237,14 +234,14 @@ impl Task for JoinPrimaryTask {
             let token = text.parse::<FederationTokenText>()?;
             if !observed.state.is_joining_primary() {
                 // Either the response to the join was lost, or the datacenter has joined with another token.
-                self.forget(&observed.state, &token).await?;
+                self.forget(&token).await?;
                 return Ok(Step::Acted);
             }
 
             let contact = PrimaryContact { token, network: self.network.clone(), clock: self.clock.clone() };
             contact.join(&own.into(), observed.state.cluster().feature_level(), false).await?;
 
-            self.forget(&observed.state, &contact.token).await?;
+            self.forget(&contact.token).await?;
             log::info!(primary = %contact.token.primary, "this datacenter has joined the primary");
             Ok(Step::Acted)
         }

@@ -13,8 +13,7 @@ use std::{
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use carrack_authority::{
-    Command, State, WatchKey, cluster::join_secret::Retirement, id::Digest, levels::JOIN_SECRETS, spiffe::Name,
-    text::redacted::Redacted,
+    Command, State, WatchKey, cluster::join_secret::Retirement, id::Digest, spiffe::Name, text::redacted::Redacted,
 };
 use carrack_base::{
     input_file::read_text,
@@ -150,7 +149,6 @@ impl JoinSecretTask {
             Some(reason) => Err(reason.into()),
             None if secrets.active == Some(fingerprint) || state.cluster().identity().is_none() => Ok(()),
             None => {
-                state.cluster().require(JOIN_SECRETS)?;
                 propose(&self.replica, Command::ActivateJoinSecret { fingerprint }).await?;
                 log::info!(file = %self.file.display(), "activated the join secret; no earlier secret admits servers");
                 Ok(())

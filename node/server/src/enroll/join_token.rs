@@ -11,7 +11,6 @@ use carrack_authority::{
     access::acl::{AccessorId, token::join_secret_digest},
     cluster::member::JoinToken,
     id::{Digest, Revision},
-    levels::JOIN_TOKEN_CREATORS,
     spiffe::Name,
     time::Timestamp,
 };
@@ -104,7 +103,7 @@ pub async fn create_join_token(
     let secret = text.digest();
     let created = Revision::default();
     let token = JoinToken { secret, node_name, expires_at, consumed: None, created };
-    let command = match creator.filter(|_| applied.state.cluster().supports(JOIN_TOKEN_CREATORS)) {
+    let command = match creator {
         Some(creator) => Command::CreateJoinTokenBy { token, creator },
         None => Command::CreateJoinToken(token),
     };

@@ -3,8 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    WatchKey, federation::DatacenterInfo, id::FeatureLevel, levels::PRIMARY_HISTORY, plan::renew::RECHECK_INTERVAL,
-    time::Timestamp,
+    WatchKey, federation::DatacenterInfo, id::FeatureLevel, plan::renew::RECHECK_INTERVAL, time::Timestamp,
 };
 use carrack_base::log;
 use carrack_federation::{
@@ -72,14 +71,11 @@ impl Task for ReattachTask {
         &[]
     }
 
-    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+    fn step(&self, _: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let phase = *self.phase.lock();
             if phase == Phase::Finished {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
-            }
-            if phase == Phase::Spent && !observed.state.cluster().supports(PRIMARY_HISTORY) {
-                return Ok(Step::Idle(RETRY_INTERVAL));
             }
 
             let state = match self.log.confirmed_state(RETRY_INTERVAL).await {

@@ -187,7 +187,12 @@ impl WanForwarder {
         request: ForwardedRequest,
         deadline: Instant,
     ) -> Result<ForwardedResponse, WanForwardError> {
-        let server = timeout_at(deadline, self.channels.connect_any(datacenter)).await;
+        let is_own_primary = self.replica.state().state.cluster().primary() == Some(&datacenter.name);
+        let server = if is_own_primary {
+            timeout_at(deadline, self.channels.connect_primary(datacenter)).await
+        } else {
+            timeout_at(deadline, self.channels.connect_any(datacenter)).await
+        };
         let server = server.unwrap_or_else(|_| {
             let datacenter = datacenter.name.clone();
             let reason = "no server in the remote datacenter responded in time".into();

@@ -6,7 +6,6 @@ use carrack_authority::{
     Command, State, WatchKey,
     federation::Datacenter,
     id::FeatureLevel,
-    levels::PRIMARY_HISTORY,
     plan::renew::RECHECK_INTERVAL,
     recovery::{command::RecoveryCommand, takeover::HandbackPart},
 };
@@ -41,19 +40,16 @@ pub(crate) async fn hand_back(
     primary: &Datacenter,
     inheritance: &[u8],
 ) -> Result<(), StepError> {
+    // The primary sends no inheritance to a revoked server, whose handback it then refuses.
     let mut state = state.clone();
-    if state.cluster().supports(PRIMARY_HISTORY)
-        && let Some(inheritance) = open_envelope(Kind::Inheritance, inheritance)?
-    {
+    if let Some(inheritance) = open_envelope(Kind::Inheritance, inheritance)? {
         // This comes first, because the primary replicates as soon as the handback is complete.
         let command = RecoveryCommand::PrepareResync { primary: primary.cluster, inheritance };
         propose(&context.replica, command.into()).await?;
         state = context.replica.read_linearizable(Instant::now() + RESPONSE_TIMEOUT).await?.state.clone();
-    } else {
-        end_replication_hold(context, &state).await?;
     }
 
-    let result = handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), &state).await;
+    let result = handback::hand_back(&HandbackClient(channels.connect_primary(primary).await?.channel), &state).await;
 
     // Replication would deliver the revocation, but starts only after a handback from another leader.
     if let Err(HandbackError::SenderRevoked(reason)) = &result {
@@ -66,20 +62,12 @@ pub(crate) async fn hand_back(
     Ok(())
 }
 
-/// Lets this datacenter replicate from a new primary that sends no inheritance.
-pub(crate) async fn end_replication_hold(context: &ServerContext, state: &State) -> Result<(), StepError> {
-    if state.recovery().has_replication_hold() {
-        propose(&context.replica, RecoveryCommand::EndReplicationHold.into()).await?;
-    }
-    Ok(())
-}
-
 struct HandbackClient(Channel);
 
 impl HandbackPort for HandbackClient {
-    fn send<'a>(&'a self, part: &'a HandbackPart, level: FeatureLevel) -> BoxFuture<'a, Result<(), HandbackError>> {
+    fn send<'a>(&'a self, part: &'a HandbackPart) -> BoxFuture<'a, Result<(), HandbackError>> {
         async move {
-            let part = stored::encode(Kind::Handback, Schema::for_level(level), part);
+            let part = stored::encode(Kind::Handback, Schema::for_level(FeatureLevel::OLDEST), part);
             let request =
                 HandbackRequest { part: part.map_err(|error| HandbackError::Failed(error.to_string()))?.into() };
 
@@ -87,7 +75,6 @@ impl HandbackPort for HandbackClient {
             let call =
                 call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.hand_back(request).await });
             call.await.map(drop).map_err(|status| match status.code() {
-                Code::InvalidArgument | Code::FailedPrecondition => HandbackError::Rejected(failure_reason(&status)),
                 Code::PermissionDenied => HandbackError::SenderRevoked(failure_reason(&status)),
                 _ => HandbackError::Failed(failure_reason(&status)),
             })

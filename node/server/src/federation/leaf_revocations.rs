@@ -9,7 +9,7 @@ use carrack_authority::{
     federation::Datacenter,
     id::{KeyId, Serial},
     issuance::{Grant, IssuanceRecord},
-    levels::PARTY_DETAILS,
+    levels::readers::PeerTooOld,
     plan::waits::{Presence, Waits},
     revocation::{REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
@@ -30,7 +30,7 @@ use carrack_proto::{
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::wan::WanChannels;
 use crate::{
@@ -80,7 +80,7 @@ impl Task for ForwardRevocationsTask {
             };
 
             let forward = async {
-                let server = self.channels.connect_any(primary).await?;
+                let server = self.channels.connect_primary(primary).await?;
                 let mut client = server.wan();
                 let request = ForwardRevocationsRequest { revocations };
                 let send = |request| async move { client.forward_revocations(request).await };
@@ -132,8 +132,6 @@ impl From<FoundLeaf> for RevokedLeaf {
 pub enum LeafSearchError {
     #[error(transparent)]
     Wan(WanError),
-    #[error("its servers run an older release")]
-    Unsupported,
     #[error(transparent)]
     Malformed(MalformedMessage),
 }
@@ -186,7 +184,6 @@ impl LeafSelector {
     pub async fn search_in(
         &self,
         channels: &WanChannels,
-        state: &State,
         other: &Datacenter,
     ) -> Result<(Vec<FoundLeaf>, WithdrawalProgress), LeafSearchError> {
         let subject = match &self.owner {
@@ -198,22 +195,11 @@ impl LeafSelector {
 
         let server = channels.connect_any(other).await.map_err(LeafSearchError::Wan)?;
         let mut client = server.wan();
-        let reads_withdrawal = state.cluster().supports(PARTY_DETAILS);
-        let request = FindLeavesRequest { subject: Some(subject), namespace, reads_withdrawal };
+        let request = FindLeavesRequest { subject: Some(subject), namespace, reads_withdrawal: true };
         let response =
             call_with_timeout(SEARCH_TIMEOUT, request, |request| async move { client.find_leaves(request).await });
-        let response = match response.await {
-            Ok(response) => response,
-            Err(status) if status.code() == Code::Unimplemented => return Err(LeafSearchError::Unsupported),
-            // Below feature level 6, this is how a secondary says that further leaves may be in use.
-            Err(status)
-                if status.code() == Code::FailedPrecondition && matches!(self.owner, LeafOwner::DrainedIssuer(_)) =>
-            {
-                let unknown_reason = Some(shorten(status.message()));
-                return Ok((Vec::new(), WithdrawalProgress { unknown_reason, ..WithdrawalProgress::default() }));
-            }
-            Err(status) => return Err(LeafSearchError::Wan(channels.handle_failure(&server, &status))),
-        };
+        let response =
+            response.await.map_err(|status| LeafSearchError::Wan(channels.handle_failure(&server, &status)))?;
 
         let from_wire = |leaf: wan::FoundLeaf| {
             let serial = serial_from_wire(&leaf.serial).map_err(LeafSearchError::Malformed)?;
@@ -255,18 +241,19 @@ pub fn find_leaves(
     state: &State,
     request: FindLeavesRequest,
 ) -> Result<FindLeavesResponse, Status> {
-    let reads_withdrawal = request.reads_withdrawal;
+    // A primary that ignores the progress would take a response without leaves as permission to withdraw an issuer.
+    if !request.reads_withdrawal
+        && let Some(primary) = state.cluster().primary()
+    {
+        return Err(Status::failed_precondition(PeerTooOld::primary(primary).to_string()));
+    }
+
     let selector = selector_from_wire(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
 
     let withdrawal = match selector.owner {
         LeafOwner::DrainedIssuer(id) => Some(issuer_withdrawal::local_progress(context, state, id)),
         LeafOwner::Identity(_) | LeafOwner::Token(_) => None,
     };
-
-    // An older primary would take a response without leaves as permission to withdraw the issuer.
-    if !reads_withdrawal && let Some(WithdrawalProgress { unknown_reason: Some(reason), waits, .. }) = &withdrawal {
-        return Err(Status::failed_precondition([std::slice::from_ref(reason), waits].concat().join("; ")));
-    }
 
     let to_wire = |leaf: FoundLeaf| wan::FoundLeaf {
         serial: leaf.serial.0.to_vec().into(),
@@ -275,5 +262,5 @@ pub fn find_leaves(
     };
     let leaves = selector.search(state, context.now()).into_iter().map(to_wire).collect();
 
-    Ok(FindLeavesResponse { leaves, withdrawal: withdrawal.filter(|_| reads_withdrawal) })
+    Ok(FindLeavesResponse { leaves, withdrawal })
 }

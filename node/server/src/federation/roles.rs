@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use carrack_authority::{federation::Datacenter, levels::PRIMARY_HISTORY};
+use carrack_authority::{federation::Datacenter, id::FeatureLevel};
 use carrack_base::{grpc_client::call_with_timeout, log};
 use carrack_federation::takeover::promotion::{Role, RolePort};
 use carrack_proto::{
@@ -70,11 +70,11 @@ pub(crate) async fn send_claim(context: &ServerContext, channel: Channel, is_pro
     call_with_timeout(CLAIM_TIMEOUT, request, |request| client.supersede(request)).await.map(drop)
 }
 
-/// Encodes a value of feature level 6 for a message between datacenters. A missing value is an empty field.
+/// Encodes a value for a message between datacenters. A missing value is an empty field.
 pub fn seal_envelope<T: Serialize>(kind: Kind, value: Option<&T>) -> Result<Bytes, Status> {
     let Some(value) = value else { return Ok(Bytes::new()) };
 
-    let encoded = stored::encode(kind, Schema::for_level(PRIMARY_HISTORY), value);
+    let encoded = stored::encode(kind, Schema::for_level(FeatureLevel::OLDEST), value);
     encoded.map(Bytes::from).map_err(|error| Status::internal(error.to_string()))
 }
 

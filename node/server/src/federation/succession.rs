@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     WatchKey,
-    levels::PRIMARY_HISTORY,
     plan::renew::RECHECK_INTERVAL,
     recovery::{
         command::RecoveryCommand,
@@ -71,7 +70,7 @@ impl Task for SuccessionTask {
         async move {
             let state = &observed.state;
             let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
-            let Some(primary) = primary.filter(|_| state.cluster().supports(PRIMARY_HISTORY)) else {
+            let Some(primary) = primary else {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };
 

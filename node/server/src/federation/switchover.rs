@@ -8,7 +8,6 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     State, WatchKey,
     federation::Datacenter,
-    levels::{PRIMARY_HISTORY, SWITCHOVER},
     plan::renew::RECHECK_INTERVAL,
     recovery::{
         command::RecoveryCommand,
@@ -85,10 +84,6 @@ pub(crate) async fn reattach_if_primary_moved(
     state: &State,
     primary: &Datacenter,
 ) -> Result<(), StepError> {
-    if !state.cluster().supports(SWITCHOVER) {
-        return Ok(());
-    }
-
     let report = fetch_report(&context.federation, primary).await?;
     let Some((id, target)) = report.in_phase(SwitchoverPhase::Reattached).zip(report.primary.as_ref()) else {
         return Ok(());
@@ -146,7 +141,7 @@ impl SwitchoverTask {
 
         // A target that declines deletes its record of the switchover.
         let is_in_progress = report.switchover.is_some_and(|switchover| switchover.id == *id);
-        if is_in_progress || !state.cluster().supports(PRIMARY_HISTORY) {
+        if is_in_progress {
             return Ok(Step::Idle(POLL_INTERVAL));
         }
 
@@ -163,7 +158,7 @@ impl SwitchoverTask {
     /// Confirms that the root of this promoted target signs, if the operator's command has not done so.
     async fn confirm(&self, state: &State, switchover: &Switchover) -> Result<Step, StepError> {
         let has_key = state.roots().mesh().active().is_some_and(|root| !root.material.is_key_lost());
-        if !has_key || !state.cluster().supports(PRIMARY_HISTORY) {
+        if !has_key {
             return Ok(Step::Idle(RECHECK_INTERVAL));
         }
 

@@ -4,6 +4,7 @@
 mod dial_failures;
 mod digests;
 pub(crate) mod nat;
+mod primary_level;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -135,14 +136,8 @@ impl Log for ReplicaLog {
         self.presence.absent(&self.replica)
     }
 
-    fn digest(
-        &self,
-        state: State,
-        table: Table,
-        reads: FeatureLevel,
-        ending_after: Option<Timestamp>,
-    ) -> BoxFuture<'_, Option<Digest>> {
-        self.digests.digest(state, table, reads, ending_after).boxed()
+    fn digest(&self, state: State, table: Table, ending_after: Option<Timestamp>) -> BoxFuture<'_, Option<Digest>> {
+        self.digests.digest(state, table, ending_after).boxed()
     }
 
     fn propose(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Outcome, LogError>> {
@@ -198,6 +193,8 @@ struct DatacenterConnection {
     open: Option<(String, Channel)>,
     /// The datacenter's recorded WAN addresses at the time when the connection was opened.
     recorded: Vec<String>,
+    /// Whether the connected server has shown that its datacenter's feature level is high enough.
+    is_level_checked: bool,
     /// The address that failed most recently. It is tried after all others.
     failed: Option<String>,
     /// Held while dialing, so that concurrent requests wait for that attempt instead of starting their own.
@@ -316,6 +313,7 @@ impl WanChannels {
                 let mut connections = self.connections.lock();
                 let connection = connections.entry(datacenter.name.clone()).or_default();
                 connection.open = Some(open.clone());
+                connection.is_level_checked = false;
                 connection.failed = None;
                 connection.recorded.clone_from(&datacenter.wan_addresses);
                 Some(open)
@@ -410,7 +408,7 @@ impl WanChannels {
 
         let datacenter = connection.datacenter.clone();
         if refusals.contains(&status.code()) {
-            return WanError::Refused { datacenter, reason: status.message().into() };
+            return WanError::Refused { datacenter, reason: failure_reason(status) };
         }
         if status.code() == Code::ResourceExhausted {
             return WanError::Busy { datacenter, reason: status.message().into() };
@@ -458,7 +456,7 @@ impl PrimaryPort for PrimaryWanClient {
         reads: FeatureLevel,
     ) -> BoxFuture<'a, Result<ReplicationStream, WanError>> {
         async move {
-            let connection = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_primary(primary).await?;
             let from = Some(cursor_to_wire(&from));
             let request = FollowRequest { table: table_to_wire(table).into(), from, reads: reads.0 };
 
@@ -512,7 +510,7 @@ impl PrimaryPort for PrimaryWanClient {
         issuer: IssuerSigningRequest,
     ) -> BoxFuture<'a, Result<Der, WanError>> {
         async move {
-            let connection = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_primary(primary).await?;
             let request = SignIssuerRequest {
                 node_id: issuer.node.0,
                 node_name: issuer.node_name.to_string(),
@@ -540,7 +538,7 @@ impl PrimaryPort for PrimaryWanClient {
         announcement: Announcement,
     ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let connection = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_primary(primary).await?;
             let revoked = announcement.revoked_servers_without_ca_key;
             let request = AnnounceRequest {
                 server_roots: announcement.facts.server_roots.iter().map(der_to_wire).collect(),
@@ -569,7 +567,7 @@ impl PrimaryPort for PrimaryWanClient {
         proxies: ProxyReport,
     ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let connection = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_primary(primary).await?;
             let mut client = connection.wan();
             let request =
                 StandRequest { proxies: Some(proxy_report_to_wire(&proxies)), ..rotation_progress_to_wire(&progress) };
@@ -584,7 +582,7 @@ impl PrimaryPort for PrimaryWanClient {
 
     fn publish_jwt_key<'a>(&'a self, primary: &'a Datacenter, key: PublicKey) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let connection = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_primary(primary).await?;
             let mut client = connection.wan();
             let request = PublishJwtKeyRequest { public_key: der_to_wire(&key.spki) };
 

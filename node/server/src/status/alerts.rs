@@ -269,9 +269,8 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
 /// Returns the operator's options while another datacenter has not removed its compromised server.
 pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
     format!(
-        "From feature level 4, {datacenter} removes the server as soon as it receives the revocation; below that, run \
-         `carrack ca revoke --server {node}` there. If {datacenter} is unreachable, has no other server or cannot be \
-         trusted, run `carrack ca revoke --datacenter {datacenter}`"
+        "{datacenter} removes the server as soon as it receives the revocation. If {datacenter} is unreachable, has no \
+         other server or cannot be trusted, run `carrack ca revoke --datacenter {datacenter}`"
     )
 }
 

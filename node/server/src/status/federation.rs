@@ -8,7 +8,7 @@ use carrack_authority::{
     State,
     federation::{Datacenter, Table},
     issuance::issuer::{Issuer, IssuerPhase},
-    levels::readers::{Reader, WithheldRecords},
+    levels::readers::Reader,
     roots::party::{LocatedParty, PartyId},
     spiffe::Name,
     time::Timestamp,
@@ -18,7 +18,7 @@ use carrack_base::{
     telemetry::problems::{Problem, ProblemCode as Code},
 };
 use carrack_client::federation::{
-    DatacenterEntry, HiddenTokenEntry, SecondaryEntry, StreamEntry, StreamErrorKind, UnsignedIssuer, WithheldCounts,
+    DatacenterEntry, HiddenTokenEntry, SecondaryEntry, StreamEntry, StreamErrorKind, UnsignedIssuer,
 };
 use carrack_federation::{
     ports::WanError,
@@ -59,9 +59,7 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
     let expiries: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
 
     let is_local_primary = state.cluster().primary().is_none();
-    let reads = state.cluster().level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
-    let WithheldRecords { policies, tokens, intentions } = state.withheld_at(reads);
-    let is_all_sent = policies + tokens + intentions == 0;
+    let level = state.cluster().reported_level(&Reader::Datacenter(other.name.clone(), other.cluster));
     let own_round_trip = context.federation.distances.microseconds().remove(other.name.as_str());
 
     DatacenterEntry {
@@ -80,8 +78,8 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
         last_contact_seconds_ago: last_contact.map(|time| context.now().since(time).as_secs()),
         issuers: is_local_primary.then_some(expiries.len()),
         issuers_until: expiries.into_iter().max().map(|expiry| expiry.to_string()),
-        feature_level: is_local_primary.then_some(reads.0),
-        withheld: (is_local_primary && !is_all_sent).then_some(WithheldCounts { policies, tokens, intentions }),
+        feature_level: level.filter(|_| is_local_primary).map(|level| level.0),
+        withheld: None,
     }
 }
 
@@ -176,6 +174,10 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     if let Some(removal) = context.status.reports.removal() {
         return vec![Code::DatacenterRemoved.with(removal)];
     }
+    // `peer_too_old` explains why every request to the primary fails.
+    if context.status.reports.too_old_primary.lock().is_some() {
+        return Vec::new();
+    }
 
     let contact_at = Table::ALL
         .iter()
@@ -254,7 +256,9 @@ fn secondary_contact_problems(context: &ServerContext, state: &State) -> Vec<Pro
     let overdue = state
         .federation()
         .datacenters()
-        .filter(|other| time_without_report(state, other, context.now()) >= NO_CONTACT_MAX);
+        .filter(|other| time_without_report(state, other, context.now()) >= NO_CONTACT_MAX)
+        // The reports of such a secondary are refused, which `peer_too_old` explains.
+        .filter(|other| state.too_old_secondary(&other.name).is_none());
     let problems = overdue.map(|other| {
         let message = secondary_contact_problem(last_contact(context, state, other), &other.name, own_address);
         Code::SecondaryUnreachable.with(message).about([about_datacenter(context, &other.name)])

@@ -168,7 +168,7 @@ fn connection(context: &ServerContext, state: &State, id: &PartyId) -> Connectio
             party.disconnected_for(context.now()).map_or(Connection::Connected, Connection::DisconnectedFor)
         }
         (None, PartyId::Agent(name)) if state.cluster().agent(name).is_none() => Connection::Removed,
-        // Connections are not recorded below feature level 5, or for a subscriber that sends no reports.
+        // Connections are not recorded for a subscriber that sends no reports.
         (None, _) => Connection::Connected,
     }
 }

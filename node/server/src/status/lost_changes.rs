@@ -1,6 +1,6 @@
 //! Reports the changes and withdrawals that a datacenter has or had, and that its primary has lost.
 
-use carrack_authority::{State, levels::PRIMARY_HISTORY, spiffe::Name};
+use carrack_authority::{State, spiffe::Name};
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_proto::server::DatacenterReport;
 
@@ -38,10 +38,8 @@ fn secondary_reports(context: &ServerContext, state: &State) -> Vec<(Name, Datac
 
 /// Adds this secondary's losses to its report for the primary.
 pub(super) fn add_to_report(context: &ServerContext, state: &State, report: &mut DatacenterReport) {
-    if state.cluster().supports(PRIMARY_HISTORY) {
-        report.lost_changes = lost_changes_problem(state);
-        report.lost_withdrawals = lost_withdrawals_problem(context, state);
-    }
+    report.lost_changes = lost_changes_problem(state);
+    report.lost_withdrawals = lost_withdrawals_problem(context, state);
 }
 
 fn lost_changes_problem(state: &State) -> Option<String> {
@@ -68,8 +66,8 @@ pub(super) fn lost_withdrawals_problem(context: &ServerContext, state: &State) -
     let count = lost.len() as u64;
     Some(format!(
         "the primary `{primary}` has returned to an older state, and lacks {}. Repeat each in the primary. Only if you \
-         have restored the primary's disks, you can instead restart its servers once with `--all-restored`, from \
-         feature level 6 (docs/runbooks/lost-changes.md)",
+         have restored the primary's disks, you can instead restart its servers once with `--all-restored` \
+         (docs/runbooks/lost-changes.md)",
         list(lost.into_iter(), count)
     ))
 }

@@ -3,7 +3,6 @@
 use carrack_authority::{
     State,
     id::KeyId,
-    levels::MESH_TRUST,
     roots::{
         mesh::{MeshKind, OutdatedMesh, ProxyCount},
         rotation::RootSource,
@@ -93,12 +92,6 @@ pub fn rotation_warnings(
     {
         if mesh.rejects(key_kind) {
             warnings.push(format!("{mesh} proxies are in use, and they fail under a root with an {key_kind} key."));
-        }
-        if mesh == MeshKind::Linkerd && !state.cluster().supports(MESH_TRUST) {
-            warnings.push(format!(
-                "Linkerd proxies are in use, and below feature level 4 a rotation does not pause for them. Pause it \
-                 before activation, {UPDATE_LINKERD}, and then resume it."
-            ));
         }
     }
     warnings

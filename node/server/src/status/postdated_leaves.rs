@@ -34,7 +34,7 @@ impl PostdatedLeaves {
         let examples: BTreeSet<_> = leaves.iter().take(NAMED_MAX).map(|leaf| leaf.identity.to_string()).collect();
         Some(format!(
             "certificates in use that are not valid yet, because they were issued while the clocks were ahead: {}, \
-             including those of {}. The last becomes valid at {last_start}. Upgraded agents and `carrack leaf \
+             including those of {}. The last becomes valid at {last_start}. Agents and `carrack leaf \
              get --renew` replace theirs automatically. Request the others again, and revoke the old ones with \
              `carrack leaf revoke`",
             leaves.len(),

@@ -20,7 +20,7 @@ use carrack_base::telemetry::{
 use carrack_raft::rejoin_instructions;
 
 use super::{
-    alerts, capacity, federation, integration_problems, lingering_leaves, meshes,
+    alerts, capacity, federation, integration_problems, lingering_leaves, meshes, old_peers,
     pod_names::append_pod_names,
     readiness,
     replica::ReplicaSummary,
@@ -121,6 +121,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     }
     problems.extend(Code::LinkSlow.each(context.cluster.peer_health.latency.problem(state)));
     problems.extend(Code::ServerUnreachable.each(unreachable_servers(context, state, summary.leader.is_some())));
+    problems.extend(old_peers::problems(context, state));
     problems.extend(federation::problems(context, state));
     problems.extend(Code::RemovalPending.each(pending_removals(&summary, state)));
 
@@ -140,7 +141,6 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     } else {
         problems.extend(state.cluster().members().filter_map(|member| lagging_agents_problem(context, state, member)));
     }
-    problems.extend(Code::PortIntentionUnsupported.each(crate::service::intention::ports::problems(state)));
     problems.extend(Code::AgentCloned.each(cloned_agent_problems(&context.agent_feed, state)));
     problems.extend(overdue_agent_problems(context, state));
     problems.extend(integration_problems::list(context, state));

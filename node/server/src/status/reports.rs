@@ -1,8 +1,7 @@
 //! Reports that servers and datacenters exchange for `carrack status`: settings, replication progress and alerts.
 //!
 //! Each server polls the other servers of its datacenter. A secondary's leader exchanges reports with the primary, so
-//! the primary never has to dial a secondary. Reports are kept in memory. Older releases send none, which is not an
-//! error.
+//! the primary never has to dial a secondary. Reports are kept in memory.
 
 pub mod exchange;
 mod parties;
@@ -26,7 +25,7 @@ use carrack_authority::{
     cluster::member::{MEMBERS_MAX, Member},
     federation::{DATACENTERS_MAX, Datacenter, Table},
     id::{Digest, NodeId},
-    levels::{AGENT_SETTINGS, AUTH_METHOD_REPORTS, CATALOG_DETAILS, KEY_EXPOSURE_REPORTS, PARTY_DETAILS, POD_STATES},
+    levels::readers::PeerTooOld,
     roots::root::ROOTS_MAX,
     spiffe::Name,
     time::Timestamp,
@@ -67,6 +66,8 @@ pub struct Reports {
     datacenters: Mutex<BTreeMap<Name, DatacenterReport>>,
     /// The problem to report while the primary rejects this datacenter as unknown.
     removal: Mutex<Option<String>>,
+    /// Set while this secondary refuses its primary.
+    pub(super) too_old_primary: Mutex<Option<PeerTooOld>>,
     /// The last time at which the rotation was paused or waiting for federated trust domains.
     pub(crate) rotation_held_at: Mutex<Timestamp>,
     pub pod_signers: WorkerProblems,
@@ -179,14 +180,11 @@ pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
 /// Returns this server's report for the other servers of its datacenter.
 pub fn server_report(context: &ServerContext) -> ReportResponse {
     let reports = &context.status.reports;
-    let shares_sign_ins = context.replica.state().state.cluster().supports(AUTH_METHOD_REPORTS);
     let pod_watch = &context.agent_feed.pod_watch;
     let is_leader = context.replica.subscribe().borrow().is_ready_leader();
-    let has_pod_states = context.replica.state().state.cluster().supports(POD_STATES);
-    let has_agent_settings = context.replica.state().state.cluster().supports(AGENT_SETTINGS);
 
     ReportResponse {
-        sign_ins: if shares_sign_ins { reports.sign_ins.list() } else { Vec::new() },
+        sign_ins: reports.sign_ins.list(),
         settings: reports.own_settings.get().cloned().unwrap_or_default(),
         rotation_error: context.status.task_errors.error_for(ROTATE),
         datacenters: reports.datacenters.lock().values().cloned().collect(),
@@ -208,36 +206,25 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         .into_iter()
         .next(),
         agent_files_problem: context.agent_feed.agents.files_problem(),
-        agent_configuration_problem: context.agent_feed.agents.configuration_problem().filter(|_| has_agent_settings),
+        agent_configuration_problem: context.agent_feed.agents.configuration_problem(),
         round_trips_us: if is_leader { context.federation.distances.microseconds() } else { BTreeMap::new() },
         catalog_problem: catalog::report_problem(&context.agent_feed),
-        gateway_problem: super::gateways::problem(context)
-            .filter(|_| context.replica.state().state.cluster().supports(CATALOG_DETAILS)),
-        pod_watch_problem: pod_watch.problem().filter(|_| has_pod_states),
-        pod_login_problem: context
-            .agent_feed
-            .agents
-            .pod_login_problem(&context.replica.state().state)
-            .filter(|_| has_pod_states),
+        gateway_problem: super::gateways::problem(context),
+        pod_watch_problem: pod_watch.problem(),
+        pod_login_problem: context.agent_feed.agents.pod_login_problem(&context.replica.state().state),
         // Every server sees the same pods, so only the leader reports them.
         shared_account_problem: is_leader.then(|| pod_watch.shared_account_problem()).flatten(),
-        transparent_mode_problem: is_leader
-            .then(|| pod_watch.mesh().first_problem(&context.settings.inject))
-            .flatten()
-            .filter(|_| has_pod_states),
+        transparent_mode_problem: is_leader.then(|| pod_watch.mesh().first_problem(&context.settings.inject)).flatten(),
         issuing_problem: issuing_problem(context),
         key_encryption: own_key_encryption(context),
         wrapping_key_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.restart_problem()),
         plaintext_keys_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.plaintext_problem()),
-        exposed_wrapping_key_problem: own_key_exposure(context)
-            .filter(|_| context.replica.state().state.cluster().supports(KEY_EXPOSURE_REPORTS)),
-        stalled_disk_problem: readiness::stalled_disk_problem(context)
-            .filter(|_| context.replica.state().state.cluster().supports(PARTY_DETAILS)),
+        exposed_wrapping_key_problem: context
+            .key_encryption
+            .as_ref()
+            .and_then(|encryption| encryption.exposure_problem()),
+        stalled_disk_problem: readiness::stalled_disk_problem(context),
     }
-}
-
-fn own_key_exposure(context: &ServerContext) -> Option<String> {
-    context.key_encryption.as_ref()?.exposure_problem()
 }
 
 fn own_key_encryption(context: &ServerContext) -> Option<String> {
@@ -317,22 +304,12 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         lost_changes::add_to_report(context, state, &mut report);
     }
 
-    if state.cluster().supports(AUTH_METHOD_REPORTS) {
-        if state.cluster().primary().is_none() {
-            report.global_auth_methods = stranded_methods::global_method_keys(state);
-        } else {
-            report.stranded_methods_problem = stranded_methods::problem(context, state);
-        }
-    }
-
-    if !state.cluster().supports(PARTY_DETAILS) {
-        return report;
-    }
-
     parties::add_to_report(context, state, &mut report);
     if state.cluster().primary().is_none() {
+        report.global_auth_methods = stranded_methods::global_method_keys(state);
         report.switchover_target = causes::target_in_progress(state, context.now()).map(Name::to_string);
     } else {
+        report.stranded_methods_problem = stranded_methods::problem(context, state);
         report.join_secret_problem = context.status.task_errors.error_for(join_secret::TASK_NAME);
         report.stalled_disk_problem = first_stalled_disk(context, state);
     }
@@ -368,7 +345,6 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
     }
 
     if let Some(readiness) = &mut report.post_quantum {
-        readiness.outdated_agents = readiness.outdated_agents.as_deref().map(shorten);
         readiness.consumers = readiness
             .consumers
             .iter()

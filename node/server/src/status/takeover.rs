@@ -31,7 +31,7 @@ pub(super) fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
                 .to_owned()
         } else if was_promoted && state.recovery().promotion_certificate().is_some() {
             format!(
-                "The datacenter reattaches by itself within seconds if it can reach this one, and has feature level 6. \
+                "The datacenter reattaches by itself within seconds if it can reach this one. \
                  Otherwise run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` \
                  with `--join-primary TOKEN`"
             )

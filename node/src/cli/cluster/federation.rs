@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{text::error_text::counted, time::format_short_duration};
+use carrack_authority::time::format_short_duration;
 use carrack_client::{
     endpoints::{CREATE_FEDERATION_TOKEN, READ_FEDERATION, REMOVE_DATACENTER, SET_PROMOTION_POLICY},
     federation::{
@@ -41,7 +41,7 @@ pub enum FederationCommand {
         ttl: Option<String>,
         /// Address at which the new datacenter reaches the primary's gRPC port, for example through NAT; can be
         /// repeated; default: the advertised addresses
-        #[arg(long, alias = "address", value_name = "HOST[:PORT]", value_delimiter = ',')]
+        #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
         external_address: Vec<String>,
         /// Address at which the new datacenter reaches the primary's WAN port; can be repeated; default: each
         /// --external-address host with the advertised port
@@ -280,20 +280,6 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
     ])?;
     output.line("")?;
     print_datacenters(&federation.datacenter, rows.iter().copied(), output)?;
-
-    for other in rows {
-        let Some(withheld) = &other.withheld else { continue };
-        let name = visible(&other.name);
-        let level = or_dash(other.feature_level.map(|level| level.to_string()));
-        output.line(&format!(
-            "\nDatacenter {name} is at feature level {level}, so {}, {} and {} that \
-             require a higher level are not replicated to it. Upgrade its servers, and run `carrack upgrade finish` \
-             there.",
-            counted(withheld.policies as u64, "policy"),
-            counted(withheld.tokens as u64, "token"),
-            counted(withheld.intentions as u64, "intention")
-        ))?;
-    }
 
     match &federation.secondary {
         Some(secondary) => print_secondary(secondary, output),

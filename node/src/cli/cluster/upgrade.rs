@@ -9,13 +9,13 @@ use clap::Subcommand;
 use crate::cli::{
     client::Client,
     error::CliError,
-    output::{Format, Output},
+    output::{Format, Output, visible},
 };
 
 /// The subcommands of `carrack upgrade`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// Show the datacenter's feature level, and which servers still run an older release
+    /// Show the datacenter's feature level, and which servers, agents and datacenters must be upgraded
     Status,
     /// Raise the feature level to enable new features. Afterwards, servers cannot be downgraded to the previous release
     Finish,
@@ -32,7 +32,9 @@ impl UpgradeCommand {
         if output.format() == Format::Json {
             return output.json(&upgrade);
         }
-        output.line(&describe(&upgrade))
+
+        output.line(&describe(&upgrade))?;
+        upgrade.old_peers.iter().try_for_each(|peer| output.line(&format!("- {}", visible(peer))))
     }
 }
 
@@ -49,6 +51,11 @@ pub fn describe(upgrade: &UpgradeStatus) -> String {
              servers, then run `carrack upgrade finish`",
             older.join(", ")
         );
+    }
+
+    if !upgrade.old_peers.is_empty() {
+        let next_step = if newest > level { ", then run `carrack upgrade finish`" } else { "" };
+        return format!("{level}; some agents or datacenters are too old, and are refused: upgrade them{next_step}");
     }
 
     if upgrade.can_finish {

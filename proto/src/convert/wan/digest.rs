@@ -1,16 +1,7 @@
 //! Digests of the tables that a secondary datacenter replicates from the primary. They are computed over the wire form
 //! of the records, so both datacenters get the same digest when replication has caught up.
 
-use carrack_authority::{
-    State,
-    federation::Table,
-    id::{Digest, FeatureLevel},
-    levels::{
-        ROLES, SERVICE_NAMES, TRUST,
-        readers::{is_readable, is_token_readable},
-    },
-    time::Timestamp,
-};
+use carrack_authority::{State, federation::Table, id::Digest, time::Timestamp};
 use prost::Message;
 
 use super::{
@@ -19,44 +10,33 @@ use super::{
 };
 use crate::stored::UnorderedDigest;
 
-/// Returns the digest of the non-expiring records in the replicated table `table`, as a fully caught-up datacenter at
-/// feature level `reads` would hold them.
+/// Returns the digest of the non-expiring records in the replicated table `table`.
 ///
 /// Returns `None` if the table cannot be compared between datacenters: its records expire by each datacenter's own
 /// cluster time, or can be in a different phase in each datacenter.
-pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel) -> Option<Digest> {
+pub fn replicated_table_digest(state: &State, table: Table) -> Option<Digest> {
     let mut sum = UnorderedDigest::default();
     match table {
         Table::Policies => {
-            for policy in state.access().acl().policies().filter(|policy| is_readable(&***policy, reads)) {
+            for policy in state.access().acl().policies() {
                 sum.add(&policy_to_wire(policy).encode_to_vec());
             }
-
-            if reads >= ROLES {
-                for role in state.access().acl().roles() {
-                    sum.add(&role_to_wire(role).encode_to_vec());
-                }
+            for role in state.access().acl().roles() {
+                sum.add(&role_to_wire(role).encode_to_vec());
             }
-
-            if reads >= SERVICE_NAMES {
-                for record in state.issuance().named_services().all() {
-                    let readable = (**record).clone().readable_at(reads);
-                    sum.add(&service_names_to_wire(&readable).encode_to_vec());
-                }
+            for record in state.issuance().named_services().all() {
+                sum.add(&service_names_to_wire(record).encode_to_vec());
             }
-
-            if reads >= TRUST {
-                for key in state.issuance().jwt_keys() {
-                    sum.add(&jwt_key_to_wire(key).encode_to_vec());
-                }
-                for bundle in state.federation().federated_bundles() {
-                    sum.add(&bundle_to_wire(bundle).encode_to_vec());
-                }
+            for key in state.issuance().jwt_keys() {
+                sum.add(&jwt_key_to_wire(key).encode_to_vec());
+            }
+            for bundle in state.federation().federated_bundles() {
+                sum.add(&bundle_to_wire(bundle).encode_to_vec());
             }
         }
-        Table::Tokens => add_tokens(&mut sum, state, reads, &|expiry| expiry.is_none()),
+        Table::Tokens => add_tokens(&mut sum, state, &|expiry| expiry.is_none()),
         Table::Intentions => {
-            let intentions = state.access().intentions().all().filter(|intention| is_readable(&***intention, reads));
+            let intentions = state.access().intentions().all();
             intentions.for_each(|intention| sum.add(&intention_to_wire(intention).encode_to_vec()));
         }
         Table::Ca | Table::Datacenters | Table::Revocations | Table::RevokedIssuers => return None,
@@ -69,10 +49,10 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
 /// Only records that expire later than `after` are included.
 ///
 /// Returns `None` if the table has no expiring records, or if every replication stream sends the table in full.
-pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {
+pub fn expiring_records_digest(state: &State, table: Table, after: Timestamp) -> Option<Digest> {
     let mut sum = UnorderedDigest::default();
     match table {
-        Table::Tokens => add_tokens(&mut sum, state, reads, &|expiry| expiry.is_some_and(|expiry| expiry > after)),
+        Table::Tokens => add_tokens(&mut sum, state, &|expiry| expiry.is_some_and(|expiry| expiry > after)),
         Table::Revocations => {
             let revocations = state.revocation().revoked_leaves().all().filter(|revocation| {
                 revocation.until > after && !state.revocation().is_unforwarded(&revocation.serial)
@@ -85,17 +65,12 @@ pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel,
     Some(sum.digest())
 }
 
-fn add_tokens(
-    sum: &mut UnorderedDigest,
-    state: &State,
-    reads: FeatureLevel,
-    includes_expiry: &dyn Fn(Option<Timestamp>) -> bool,
-) {
+fn add_tokens(sum: &mut UnorderedDigest, state: &State, includes_expiry: &dyn Fn(Option<Timestamp>) -> bool) {
     let global = state.access().acl().tokens().filter(|token| !token.is_local);
     let shadowed = state.access().shadowed_tokens(state.cluster());
 
     for token in global.chain(shadowed) {
-        if includes_expiry(token.expires_at) && is_token_readable(token, reads) {
+        if includes_expiry(token.expires_at) {
             sum.add(&token_to_wire(token).encode_to_vec());
         }
     }

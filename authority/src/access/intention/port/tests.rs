@@ -1,16 +1,11 @@
-//! Tests of the precedence of ports, their syntax, and their replacement for older datacenters.
+//! Tests of the precedence of ports, and of their syntax.
 
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::{
-    access::intention::{
-        DefaultPolicy, Intentions, Source, SourceDraft, decide, parse_destination_param, parse_source_param,
-    },
-    levels::FIRST,
+use crate::access::intention::{
+    Action, DefaultPolicy, Intentions, Source, SourceDraft, decide, parse_destination_param, parse_source_param,
 };
-
-const LEVEL_5: FeatureLevel = FeatureLevel(5);
 
 fn name(text: &str) -> Name {
     Name::parse_service("service", text).unwrap()
@@ -73,30 +68,11 @@ fn only_one_service_can_have_a_port_and_each_port_has_one_spelling() {
 }
 
 #[test]
-fn an_older_datacenter_denies_only_the_services_with_a_restricted_port() {
-    let allowing = ["api Web allow", "other * allow", "api web:80 allow"];
-    let restricted = table(&[&allowing[..], &["batch web:9090 deny"]].concat());
-
-    for level in [FIRST, LEVEL_5] {
-        let readable = |table: &Intentions| {
-            let mut readable = Intentions::default();
-            let replicated = table.with_restricted_services_denied(level);
-            replicated.all().filter(|row| row.destination.port().is_none()).for_each(|row| readable.put(row.clone()));
-            readable
-        };
-
-        for source in ["api", "other", "batch"] {
-            assert_eq!(decisions(&readable(&restricted), source, Action::Allow), [false; 3], "{source}");
-            assert_eq!(decisions(&readable(&table(&allowing)), source, Action::Allow), [true; 3], "{source}");
-        }
-    }
-}
-
-#[test]
-fn a_deleted_port_no_longer_restricts_its_service() {
+fn a_deleted_port_is_removed_from_the_ports_of_its_service() {
     let mut table = table(&["api web:9090 deny"]);
-    let key = table.port_restriction(&name("WEB")).unwrap().key();
+    let key = table.all().next().unwrap().key();
+    assert_eq!(table.ports_of(&name("WEB")).count(), 1);
 
     table.delete(key);
-    assert_eq!(table.ports_of(&name("web")).count() + table.port_restrictions().count(), 0);
+    assert_eq!(table.ports_of(&name("web")).count(), 0);
 }

@@ -27,7 +27,7 @@ use crate::http::{
     error::{HttpError, RETRY_AFTER},
     request::{
         context::Route,
-        parameters::{NAMESPACE, Parameters, PresentedSecret, booleans},
+        parameters::{NAMESPACE, Parameters, PresentedSecret},
     },
     response::{REQUEST_ID, request_id_header},
     state::ApiState,
@@ -146,7 +146,7 @@ impl ForwardableRequest {
     /// Checks authorization by sending this request to `datacenter` without its body, because the token may be local to
     /// that datacenter. Returns the response if the request is rejected.
     ///
-    /// Every release checks the token before it parses the body. A body that is not JSON therefore gets status 400
+    /// The receiver checks the token before it parses the body. A body that is not JSON therefore gets status 400
     /// exactly when the token is accepted, and changes nothing.
     pub(crate) async fn remote_refusal(
         &self,
@@ -200,9 +200,9 @@ impl ForwardableRequest {
     fn path_and_query(&self, datacenter: Option<&str>) -> Result<String, HttpError> {
         let uri = &self.parts.uri;
         let is_forwarded = |pair: &&str| {
-            let Some((name, value)) = decode_pair(pair) else { return true };
+            let Some((name, _)) = decode_pair(pair) else { return true };
             let is_replaced = name == "token" || (name == "dc" && datacenter.is_some());
-            !is_replaced && !booleans::is_omitted_when_forwarding(&name, &value)
+            !is_replaced
         };
 
         let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).filter(is_forwarded);
@@ -246,10 +246,8 @@ impl ForwardableRequest {
 
 /// Returns whether this server sends `datacenter` a token's digest instead of its secret.
 pub(crate) fn forwards_digest(state: &State, datacenter: &str) -> bool {
-    state
-        .federation()
-        .datacenters()
-        .any(|other| other.name.as_str() == datacenter && state.cluster().forwards_digests_to(other))
+    state.cluster().primary().is_none()
+        && state.federation().datacenters().any(|other| other.name.as_str() == datacenter)
 }
 
 /// Returns the percent-decoded name and value of a query pair.
@@ -336,17 +334,6 @@ mod tests {
     }
 
     const SECRET: &str = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
-
-    #[test]
-    fn booleans_are_forwarded_in_the_form_that_older_releases_read_correctly() {
-        for (query, forwarded) in [
-            ("stale=false&consistent&expanded=0&%70retty=%46alse", "consistent"),
-            ("stale=&plan=no&cas=0&allow-post-quantum", "stale=&plan=no&cas=0&allow-post-quantum"),
-        ] {
-            let (request, _) = forwardable_request(query, "");
-            assert_eq!(request.path_and_query(None), Ok(format!("/v1/acl/tokens?{forwarded}")));
-        }
-    }
 
     #[test]
     fn forwarding_moves_the_token_from_the_url_to_a_header_and_drops_cookies() {

@@ -6,31 +6,47 @@ use carrack_authority::{
     plan::upgrade::{UpgradeProgress, upgrade},
 };
 use carrack_client::{cluster::EmptyRequest, status::UpgradeStatus};
-use carrack_server::status::upgrade_status;
+use carrack_server::status::{old_peers, upgrade_status};
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/upgrade`
 pub(crate) async fn read(request: RequestContext) -> Reply<UpgradeStatus> {
-    request.read(WatchKey::Members, |view| Ok(upgrade_status(&upgrade(view.state())))).await
+    request.read(WatchKey::Members, |view| Ok(upgrade_status(&request.api_state.context, view.state()))).await
 }
 
 /// `PUT /v1/carrack/upgrade/finish`
 pub(crate) async fn finish(request: RequestContext, _: EmptyRequest) -> Reply<UpgradeStatus> {
+    let context = &request.api_state.context;
     let view = request.committed_view().await?;
     let progress = upgrade(view.state());
     if !progress.older.is_empty() {
         return Err(HttpError::Conflict(older_servers_message(&progress)));
     }
     if !progress.is_in_progress() {
-        return request.json(&upgrade_status(&progress));
+        return request.json(&upgrade_status(context, view.state()));
+    }
+
+    // Only the previous release serves such a peer, so a downgrade must stay possible.
+    old_peers::check_primary(context, view.state()).await;
+    let status = upgrade_status(context, view.state());
+    if !status.old_peers.is_empty() {
+        return Err(HttpError::Conflict(format!(
+            "cannot raise the feature level from {} to {}, because a downgrade must stay possible while a peer is \
+             refused: {}",
+            progress.level,
+            progress.newest,
+            status.old_peers.join(". Also, ")
+        )));
     }
 
     let raised =
         request.propose(Command::RaiseFeatureLevel { expected: progress.level, level: progress.newest }).await?;
-    let after = request.state_after(raised.index).await;
-    let after = after.map_or(UpgradeProgress { level: progress.newest, ..progress }, |applied| upgrade(&applied.state));
-    request.json(&upgrade_status(&after))
+    let after = match request.state_after(raised.index).await {
+        Some(applied) => upgrade_status(context, &applied.state),
+        None => UpgradeStatus { feature_level: progress.newest.0, can_finish: false, ..status },
+    };
+    request.json(&after)
 }
 
 fn older_servers_message(upgrade: &UpgradeProgress) -> String {

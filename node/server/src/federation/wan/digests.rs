@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use carrack_authority::{
     State, WatchKey,
     federation::Table,
-    id::{Digest, FeatureLevel, Revision},
+    id::{Digest, Revision},
     time::Timestamp,
 };
 use carrack_base::log;
@@ -15,13 +15,11 @@ use carrack_proto::convert::wan::{expiring_records_digest, replicated_table_dige
 use futures::FutureExt;
 use tokio::sync::{Mutex, oneshot};
 
-/// The reader's feature level and the table's revision, which together determine a digest.
-type TableVersion = (FeatureLevel, Revision);
-
 pub(super) struct TableHasher {
     workers: Arc<dyn Workers>,
-    /// The latest digest of each table. The lock is held during a computation, so that streams share its result.
-    cache: Mutex<BTreeMap<Table, (TableVersion, Digest)>>,
+    /// The latest digest of each table, with the table's revision. The lock is held during a computation, so that
+    /// streams share its result.
+    cache: Mutex<BTreeMap<Table, (Revision, Digest)>>,
 }
 
 impl TableHasher {
@@ -30,43 +28,31 @@ impl TableHasher {
     }
 
     /// Implements [`carrack_federation::Log::digest`].
-    pub(super) async fn digest(
-        &self,
-        state: State,
-        table: Table,
-        reads: FeatureLevel,
-        expiring_after: Option<Timestamp>,
-    ) -> Option<Digest> {
+    pub(super) async fn digest(&self, state: State, table: Table, expiring_after: Option<Timestamp>) -> Option<Digest> {
         // A secondary checks for changes that its revisions do not show, so it must not rely on them.
         let is_cacheable = expiring_after.is_none() && state.cluster().primary().is_none();
-        let version = match table {
-            Table::Tokens if is_cacheable => (reads, state.modified(&WatchKey::Tokens)),
-            Table::Intentions if is_cacheable => (reads, state.modified(&WatchKey::Intentions)),
-            _ => return self.compute(state, table, reads, expiring_after).await,
+        let revision = match table {
+            Table::Tokens if is_cacheable => state.modified(&WatchKey::Tokens),
+            Table::Intentions if is_cacheable => state.modified(&WatchKey::Intentions),
+            _ => return self.compute(state, table, expiring_after).await,
         };
 
         let mut cache = self.cache.lock().await;
-        if let Some((_, digest)) = cache.get(&table).filter(|(cached, _)| *cached == version) {
+        if let Some((_, digest)) = cache.get(&table).filter(|(cached, _)| *cached == revision) {
             return Some(*digest);
         }
 
-        let digest = self.compute(state, table, reads, None).await?;
-        cache.insert(table, (version, digest));
+        let digest = self.compute(state, table, None).await?;
+        cache.insert(table, (revision, digest));
         Some(digest)
     }
 
-    async fn compute(
-        &self,
-        state: State,
-        table: Table,
-        reads: FeatureLevel,
-        expiring_after: Option<Timestamp>,
-    ) -> Option<Digest> {
+    async fn compute(&self, state: State, table: Table, expiring_after: Option<Timestamp>) -> Option<Digest> {
         let (sender, receiver) = oneshot::channel();
         let work = async move {
             let digest = match expiring_after {
-                None => replicated_table_digest(&state, table, reads),
-                Some(after) => expiring_records_digest(&state, table, reads, after),
+                None => replicated_table_digest(&state, table),
+                Some(after) => expiring_records_digest(&state, table, after),
             };
             if sender.send(digest).is_err() {
                 log::debug!(%table, "the replication stream closed before the table digest was computed");
@@ -86,7 +72,10 @@ impl TableHasher {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use carrack_authority::state::{Cluster, StateRecord};
+    use carrack_authority::{
+        id::FeatureLevel,
+        state::{Cluster, StateRecord},
+    };
     use carrack_ports::NamedThreads;
     use futures::future::BoxFuture;
 
@@ -108,7 +97,7 @@ mod tests {
             datacenter: name("dc1"),
             trust_domain: "example.org".parse().unwrap(),
             recovery: None,
-            feature_level: FeatureLevel(3),
+            feature_level: FeatureLevel::SUPPORTED,
             is_halted: false,
         };
         State::from_records(State::default().to_records().chain([StateRecord::Cluster(cluster.into()), record]))
@@ -116,21 +105,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_primary_reuses_a_digest_and_only_for_the_same_revision_and_feature_level() {
+    async fn only_the_primary_reuses_a_digest_and_only_for_the_same_revision() {
         let workers = Arc::<CountingWorkers>::default();
         let hasher = TableHasher::new(workers.clone());
         let tokens_at = |revision| state_with(StateRecord::Modified(WatchKey::Tokens, Revision(revision)));
         let secondary = state_with(StateRecord::Primary(name("dc0")));
 
-        for (state, level, computations) in [
-            (tokens_at(1), 3, 1),
-            (tokens_at(1), 3, 1),
-            (tokens_at(2), 3, 2),
-            (tokens_at(2), 2, 3),
-            (secondary.clone(), 3, 4),
-            (secondary, 3, 5),
-        ] {
-            assert!(hasher.digest(state, Table::Tokens, FeatureLevel(level), None).await.is_some());
+        for (state, computations) in
+            [(tokens_at(1), 1), (tokens_at(1), 1), (tokens_at(2), 2), (secondary.clone(), 3), (secondary, 4)]
+        {
+            assert!(hasher.digest(state, Table::Tokens, None).await.is_some());
             assert_eq!(workers.0.load(Ordering::Relaxed), computations);
         }
     }

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use carrack_authority::{
-    State, access::acl::AccessorId, levels::GONE_HOSTS, roots::party::PartyId, spiffe::Name,
-    time::format_short_duration,
+    State, access::acl::AccessorId, roots::party::PartyId, spiffe::Name, time::format_short_duration,
 };
 use carrack_base::telemetry::problems::Problem;
 use carrack_client::status::{Cause, Priority};
@@ -167,15 +166,6 @@ fn advise(
             format!("Start or reconnect it. The token {accessor} sent its last report.")
         }
     };
-
-    // Another datacenter reports its parties only from the feature level that has `--gone`.
-    let supports_gone = state.cluster().supports(GONE_HOSTS) || !state.cluster().is_own_datacenter(datacenter);
-    if !supports_gone {
-        return (
-            format!("{restore} Only if its programs no longer run:"),
-            Some(format!("{dismiss} --dc {datacenter}")),
-        );
-    }
 
     // An ordinary dismissal ends every wait except those for the host's certificates.
     let holds_certificates = effects.contains(&Effect::HoldsExposedRoot) || effects.contains(&Effect::DelaysWithdrawal);

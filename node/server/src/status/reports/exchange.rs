@@ -23,11 +23,8 @@ use tonic::{Code, transport::Channel};
 use super::datacenter_report;
 use crate::{
     context::ServerContext,
-    federation::{
-        handback::{end_replication_hold, hand_back},
-        switchover::reattach_if_primary_moved,
-        wan::WanChannels,
-    },
+    federation::{handback::hand_back, switchover::reattach_if_primary_moved, wan::WanChannels},
+    status::old_peers,
 };
 
 /// Interval between polls of the other servers, and between reports of an idle secondary.
@@ -85,8 +82,7 @@ pub async fn poll_peers(context: &ServerContext) {
         let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
         match polled.unwrap_or(Err(PollError::Timeout)) {
             Ok((channel, report)) => context.status.reports.receive_from_peer(member.node, channel, report),
-            // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
-            // report.
+            // Not worth a warning: `carrack status` detects unreachable servers separately.
             Err(error) => {
                 let error = format_chain(&error);
                 log::debug!(server = %member.name, error, "cannot fetch a peer server's status report");
@@ -142,15 +138,23 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
         let state = &applied.state;
         let Some(primary) = state.cluster().primary().and_then(|name| state.federation().datacenter(name)) else {
             *context.status.reports.removal.lock() = None;
+            *context.status.reports.too_old_primary.lock() = None;
             wait_for_progress(context, state).await;
             continue;
         };
 
         let is_leader = context.replica.status().leadership.is_ready_leader();
         let is_exchanged = is_leader && exchange(context, channels, state, primary).await;
-        let is_removed =
-            !is_exchanged && has_lost_contact(context, state, primary) && channels.is_unknown_to(primary).await;
+        let is_disconnected = !is_exchanged && has_lost_contact(context, state, primary);
+
+        let is_removed = is_disconnected && channels.is_unknown_to(primary).await;
         *context.status.reports.removal.lock() = is_removed.then(|| removal_problem(context, primary));
+
+        // The leader's exchange has already checked the primary's feature level.
+        let is_refusing = context.status.reports.too_old_primary.lock().is_some();
+        if !is_leader && (is_disconnected || is_refusing) {
+            old_peers::check_primary(context, state).await;
+        }
 
         sleep(INTERVAL_MIN).await;
         wait_for_progress(context, state).await;
@@ -178,7 +182,10 @@ fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter
 /// succeeded.
 async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State, primary: &Datacenter) -> bool {
     let response = async {
-        let connection = channels.connect_any(primary).await.map_err(|error| error.to_string())?;
+        let attempt = channels.connect_primary(primary).await;
+        old_peers::record_primary(context, &attempt);
+        let connection = attempt.map_err(|error| error.to_string())?;
+
         let mut client = ReportsClient::new(connection.channel);
         let report = datacenter_report(context, state);
         let response =
@@ -189,13 +196,6 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
             && let Err(error) = reattach_if_primary_moved(context, state, primary).await
         {
             log::warn!(error = describe(&*error), "cannot reattach to the primary's successor; retrying");
-        }
-
-        // A primary of feature level 2 lacks this service, so it never requests a handback to release the hold.
-        if response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented)
-            && let Err(error) = end_replication_hold(context, state).await
-        {
-            log::warn!(error = describe(&*error), "cannot start replicating from the primary; retrying");
         }
         response.map_err(|status| failure_reason(&status))
     };
@@ -213,8 +213,7 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
             }
             true
         }
-        // Not worth a warning: the replication streams report an unreachable primary, and older releases lack this
-        // service.
+        // Not worth a warning: the replication streams report an unreachable primary.
         Err(error) => {
             log::debug!(error, "cannot exchange status reports with the primary datacenter");
             false

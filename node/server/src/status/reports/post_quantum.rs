@@ -1,11 +1,10 @@
-//! Finds the agents and certificate consumers in this datacenter that an ML-DSA root could break.
+//! Finds the certificate consumers in this datacenter that an ML-DSA root could break.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     State,
     issuance::{Grant, HolderId, Issuance},
-    levels::{POST_QUANTUM, readers::Reader},
     spiffe::{Identity, SpiffeId, SpiffePath},
 };
 use carrack_proto::server::PostQuantumReadiness;
@@ -18,7 +17,7 @@ pub(super) const CONSUMER_KINDS_MAX: usize = 16;
 /// Maximum number of names in one list.
 const NAMED_MAX: usize = 10;
 
-/// Examines the agents, the settings, and the latest `records_max` certificates.
+/// Examines the settings and the latest `records_max` certificates.
 pub fn readiness(login: &LoginContext, state: &State, records_max: usize) -> PostQuantumReadiness {
     let log = state.issuance().log();
     let mut services = BTreeMap::<&str, BTreeSet<&str>>::new();
@@ -41,11 +40,7 @@ pub fn readiness(login: &LoginContext, state: &State, records_max: usize) -> Pos
         consumers.push(format!("possibly others, because only the latest {records_max} certificates were examined"));
     }
 
-    let outdated = state
-        .cluster()
-        .agents()
-        .filter(|agent| state.cluster().level_of(&Reader::Agent(agent.public_key)) < POST_QUANTUM);
-    PostQuantumReadiness { outdated_agents: list(outdated.map(|agent| agent.node.as_str())), consumers }
+    PostQuantumReadiness { consumers }
 }
 
 fn consumer_kind(state: &State, issuance: &Issuance) -> &'static str {

@@ -1,13 +1,13 @@
 //! The problems that a server finds in itself and reports to its peers, so that every server's status lists them.
 
-use carrack_authority::{State, cluster::member::Member, id::NodeId, levels::KEY_EXPOSURE_REPORTS};
+use carrack_authority::{State, cluster::member::Member, id::NodeId};
 use carrack_base::{
     config::key_encryption::{OFF, WRAPPING_KEY},
     telemetry::problems::{Problem, ProblemCode as Code},
 };
 use carrack_proto::server::ReportResponse;
 
-use super::{key_encryption, own_key_exposure, server_report};
+use super::{key_encryption, server_report};
 use crate::{context::ServerContext, status::waits::with_awaited_subscribers};
 
 type ReportField = fn(&mut ReportResponse) -> &mut Option<String>;
@@ -71,11 +71,6 @@ impl<'a> ServerProblems<'a> {
         let context = self.context;
         let state = self.state;
         let own_node = context.identity.node;
-
-        // Below this level, the reports omit the exposure, so a server knows only its own.
-        if code == Code::WrappingKeyExposed && !state.cluster().supports(KEY_EXPOSURE_REPORTS) {
-            return code.each(own_key_exposure(context)).collect();
-        }
 
         let reported = match code {
             // This server's readiness already says why it cannot issue, and a leaving server is not expected to.

@@ -8,7 +8,7 @@ use carrack_authority::{
     roots::{mesh::MeshKind, party::LocatedParty},
     spiffe::Name,
     state::RootDependency,
-    text::{error_text::counted, stable_text::FORCE_ACTIVATE},
+    text::error_text::counted,
     time::{Timestamp, format_short_duration},
 };
 
@@ -21,7 +21,7 @@ pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
         }
         Detail::Datacenter { name, last_report: None, missing, .. } => format!(
             "datacenter {name} {missing} (it has never reported its status; it may need to be reattached after a \
-             promotion, or its servers may run a release that does not support root rotation)"
+             promotion, or upgraded)"
         ),
         Detail::Servers(servers) => describe_servers(wait, &list(servers), now),
         Detail::Mesh(mesh) if wait.is_blocking() => meshes::describe_wait(mesh),
@@ -231,7 +231,7 @@ pub(super) fn command(wait: &Wait) -> Option<String> {
         ) => {
             return Some(dismissal(wait));
         }
-        _ => format!("ca rotate {FORCE_ACTIVATE}"),
+        _ => "ca rotate --force-activate".into(),
     };
     Some(format!("carrack {arguments}"))
 }
@@ -250,6 +250,11 @@ fn describe_servers(wait: &Wait, servers: &str, now: Timestamp) -> String {
     match wait.parties.count {
         _ if wait.kind == WaitKind::ServerIssuers => format!(
             "there is no issuer certificate signed by the new root yet on {servers}; run `carrack status` to see why"
+        ),
+        _ if servers.is_empty() => format!(
+            "a server was removed during the rotation, and agents do not have the new root yet ({}){}",
+            wait.parties,
+            overdue_advice(wait, now)
         ),
         // No agent is known to lag. The server is still counting its agents, or waiting for the agents that were
         // connected before it restarted.
