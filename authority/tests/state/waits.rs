@@ -7,7 +7,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State,
-    id::{KeyId, NodeId, Revision},
+    cluster::member::AdmitServer,
+    id::{FeatureLevel, KeyId, NodeId, Revision},
     issuance::{Holder, HolderId, Issuance},
     plan::{
         rotate::{drained_compromised_roots, rotate},
@@ -129,6 +130,30 @@ fn an_activation_waits_for_a_reload_until_its_deadline() {
         report(&mut state, &[OLD, NEW], OLD);
         assert!(activates(&state, 0));
     }
+}
+
+#[test]
+fn an_activation_waits_for_the_agents_of_a_removed_server() {
+    let mut state = with_agent();
+    done(&mut state, Command::CreateJoinToken(join_token("b", START.plus(HOUR))));
+    let server = AdmitServer { supports: FeatureLevel::SUPPORTED, ..crate::world::admit("b") };
+    assert_eq!(propose(&mut state, START, Command::AdmitServer(server.into())), Outcome::Admitted { node: NodeId(2) });
+
+    prepare(&mut state);
+    issuer_under(&mut state, NEW, "issuer 2");
+    acknowledge(&mut state);
+
+    // The agent has lost its server, which is the only one that has not acknowledged the new root.
+    disconnect_from(&mut state, NodeId(1));
+    done(&mut state, Command::RequestRemoval { node: NodeId(2) });
+    let expected = state.cluster().member(NodeId(2)).unwrap().modified;
+    done(&mut state, Command::RemoveServer { node: NodeId(2), expected });
+
+    assert_eq!(kinds_in(WaitState::Blocking, &state, after(59)), [WaitKind::RootReceipt]);
+    assert!(activates(&state, 60));
+
+    report(&mut state, &[OLD, NEW], OLD);
+    assert!(activates(&state, 0));
 }
 
 #[test]
