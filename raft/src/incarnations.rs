@@ -216,7 +216,8 @@ impl IncarnationTracker {
     }
 
     /// Checks a peer's incarnation (`claim`) and the peer's record of this server (`record_of_self`). Call it before
-    /// accepting a request or a response from the peer. A new incarnation is persisted before this returns.
+    /// accepting a request or a response from the peer. A new incarnation is persisted before this returns. Pass no
+    /// claim for a request that must not record one.
     pub(crate) async fn check_peer(
         &self,
         peer: NodeId,
@@ -228,7 +229,6 @@ impl IncarnationTracker {
         }
         self.check_not_excluded()?;
 
-        // Releases at feature level 1 do not send an incarnation.
         let Some(claim) = claim else { return Ok(()) };
         if self.is_known(peer, &claim)? {
             return Ok(());

@@ -13,19 +13,14 @@ mod wire;
 use bytes::Bytes;
 use carrack_authority::{
     command::Command,
-    id::{FeatureLevel, NodeId, StoreId},
-    levels,
+    id::{NodeId, StoreId},
     outcome::Outcome,
 };
-use carrack_proto::{
-    raft::Message,
-    stored::{self, Kind, Schema},
-};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use carrack_proto::stored::{self, Kind, Schema};
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 use uuid::Uuid;
 
-use self::wire::Wire;
 pub(crate) use self::{
     channels::{PeerChannels, PeerTimeouts, known_incarnation_from_status, was_not_processed},
     client::Network,
@@ -48,8 +43,7 @@ const NODE_KEY: &str = "carrack-node";
 const STORE_KEY: &str = "carrack-store";
 /// gRPC metadata key for the sender's cluster ID, sent with every request.
 const CLUSTER_KEY: &str = "carrack-cluster";
-/// gRPC metadata key for the sender's incarnation, sent with every request. Releases at feature level 1 neither send
-/// nor read it.
+/// gRPC metadata key for the sender's incarnation, sent with every request.
 const INCARNATION_KEY: &str = "carrack-start";
 /// gRPC metadata key for the incarnation that the sender has recorded for the receiver. It is sent with requests, and
 /// with the error that rejects a stale caller.
@@ -76,54 +70,14 @@ pub(crate) enum ForwardResult {
     Unknown,
 }
 
-impl ForwardResult {
-    /// Converts the result to a form that a server at feature level `level` can decode.
-    fn readable_at(self, level: FeatureLevel) -> Self {
-        match self {
-            Self::Applied(index, outcome) => Self::Applied(index, outcome.readable_at(level)),
-            other => other,
-        }
-    }
+/// Returns the refusal of a peer that presents no incarnation, and could therefore run from an old copy of its data.
+fn missing_incarnation() -> Status {
+    Status::unauthenticated(format!(
+        "the gRPC metadata {INCARNATION_KEY} is missing or malformed: upgrade the other server to 0.6.0 or newer"
+    ))
 }
 
 /// Encodes commands for forwarding to the leader.
 pub(crate) fn encode_commands(commands: &[&Command]) -> Result<Bytes, stored::EncodeError> {
     stored::encode(Kind::Forward, Schema::FIRST, commands).map(Bytes::from)
-}
-
-/// The encoding of a Raft message. Variants are ordered from oldest to newest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum WireEncoding {
-    /// The message's serde form in an envelope. Every release can read this encoding.
-    Envelopes,
-    /// Protobuf, available from feature level [`levels::PROTOBUF_MESSAGES`].
-    Protobuf,
-}
-
-impl WireEncoding {
-    /// Returns the newest encoding that every server in a datacenter at feature level `level` can read.
-    fn for_level(level: FeatureLevel) -> Self {
-        if level >= levels::PROTOBUF_MESSAGES { Self::Protobuf } else { Self::Envelopes }
-    }
-
-    /// Returns the encoding of `message`. The response uses the same encoding.
-    fn from_message(message: &Message) -> Self {
-        if message.form.is_some() { Self::Protobuf } else { Self::Envelopes }
-    }
-
-    fn encode<T: Serialize + Wire>(self, value: &T) -> Result<Message, stored::EncodeError> {
-        match self {
-            Self::Protobuf => Ok(wire::to_message(value)),
-            Self::Envelopes => stored::encode(T::KIND, Schema::FIRST, value)
-                .map(|bytes| Message { envelope: bytes.into(), form: None }),
-        }
-    }
-}
-
-/// Decodes a Raft message in either encoding.
-fn decode<T: DeserializeOwned + Wire>(message: Message) -> Result<T, Status> {
-    match message.form {
-        Some(form) => wire::from_form(form),
-        None => stored::decode(T::KIND, &message.envelope).map_err(|error| Status::invalid_argument(error.to_string())),
-    }
 }

@@ -70,7 +70,7 @@ pub trait ApplyObserver: Send + Sync {
 #[derive(Debug)]
 pub struct CommittedChange {
     pub proposal: Proposal,
-    /// The request that caused the command. `None` if a server proposed it by itself, and below feature level 3.
+    /// The request that caused the command. `None` if a server proposed it by itself, or if the entry predates origins.
     pub origin: Option<Origin>,
     pub transition: Transition,
 }

@@ -148,8 +148,7 @@ impl Replica {
         self.propose_with_origin(command, None, deadline).await
     }
 
-    /// Like [`Self::propose`], with the request that caused the command. Pass an origin only if the state supports
-    /// [`AUDIT`](carrack_authority::levels::AUDIT).
+    /// Like [`Self::propose`], with the request that caused the command.
     pub async fn propose_with_origin(
         &self,
         command: Command,
@@ -461,11 +460,6 @@ impl Core {
         deadline: Instant,
     ) -> Result<ProposalResult, ProposeError> {
         self.proposer.propose(command, origin, peer, true, deadline).await
-    }
-
-    /// Returns the datacenter's feature level according to this server's applied state.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.published.current().state.cluster().feature_level()
     }
 
     /// Returns the first index at which `append` conflicts with an entry that is committed on this server. A conflict

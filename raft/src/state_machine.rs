@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, io, sync::Arc};
 
 use carrack_authority::{
     id::FeatureLevel,
-    levels,
     outcome::{Outcome, WatchKey},
     state::State,
 };
@@ -90,8 +89,9 @@ impl StateMachine {
                     (self.fatal)(&format!("Raft log entry {} cannot be applied: {error}", log_id.index));
                     io::Error::new(io::ErrorKind::InvalidData, error)
                 })?;
-                let needs = commands.proposals.iter().map(|proposal| proposal.command.level()).max();
-                self.check_level(&format!("Raft log entry {}", log_id.index), needs.unwrap_or(levels::FIRST))?;
+                if let Some(needs) = commands.proposals.iter().map(|proposal| proposal.command.level()).max() {
+                    self.check_level(&format!("Raft log entry {}", log_id.index), needs)?;
+                }
 
                 let before = self.state.now();
                 let mut transitions = self.audit.as_ref().map(|_| Vec::new());

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use carrack_authority::outcome::Outcome;
 use carrack_proto::stored::v1;
 use openraft::{BasicNode, OptionalSend, alias, errors::NodeNotFound, impls, raft::responder::Responder};
-use serde::{Deserialize, Serialize};
 
 use crate::runtime::Runtime;
 
@@ -56,8 +55,7 @@ pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 
 /// The commands of a log entry, as an envelope of kind `Commands`. They are encoded once, and the same bytes are
 /// written to disk and sent to peers.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Commands(pub(crate) Bytes);
 
 impl fmt::Debug for Commands {
@@ -73,8 +71,7 @@ impl fmt::Display for Commands {
 }
 
 /// The result of applying a log entry: one outcome per command, in order.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename = "Answer")]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct EntryOutcomes {
     pub(crate) outcomes: Vec<Outcome>,
 }

@@ -87,7 +87,7 @@ kinds! {
     BackupHead = 11,
     /// The trailer of a backup: [`super::backup::BackupSignature`].
     BackupSignature = 12,
-    /// Like `Commands`, followed by the origin of each command. It is written from feature level 3.
+    /// Like `Commands`, followed by the origin of each command.
     AttributedCommands = 13,
     /// The revocations that an agent remembers across restarts.
     AgentRevocations = 14,
@@ -95,25 +95,21 @@ kinds! {
     EncryptedKeys = 15,
     /// The plaintext of `EncryptedKeys`: a list of file names with their contents.
     KeySlots = 16,
-    /// A service that is registered through an agent's HTTP API. It is written from feature level 5.
+    /// A service that is registered through an agent's HTTP API.
     AgentRegistration = 17,
-    /// The encrypted login of a pod agent. It belongs to feature level 6.
+    /// The encrypted login of a pod agent.
     PodLogin = 18,
-    /// The last state of a pod agent's pod. It belongs to feature level 6.
+    /// The last state of a pod agent's pod.
     PodState = 19,
-    /// Like `AgentRegistration`, followed by its definition files and the options of its checks. This kind and the next
-    /// belong to feature level 6.
+    /// Like `AgentRegistration`, followed by its definition files and the options of its checks.
     ExtendedRegistration = 20,
     /// The maintenance of an agent's node, and of the instances that are registered through its socket.
     AgentMaintenance = 21,
-    /// A Raft protocol message between two servers.
-    RaftMessage = 64,
+    // The numbers 64 and 67 are reserved.
     /// Commands that a server forwards to the leader.
     Forward = 65,
     /// The leader's response to forwarded commands.
     Outcomes = 66,
-    /// A chunk of a snapshot file that is being sent to another server.
-    SnapshotPiece = 67,
     /// One part of the records that a secondary hands back to a primary.
     Handback = 68,
     /// The origin of each command that a server forwards to the leader.
@@ -122,7 +118,7 @@ kinds! {
     CrlInventory = 70,
     /// A CRL or CRL report that one datacenter sends to another.
     CrlItem = 71,
-    /// A datacenter's description of its role. This kind and the next two are sent from feature level 6.
+    /// A datacenter's description of its role.
     Role = 72,
     /// The history with which a datacenter claims to be the primary.
     PrimaryHistory = 73,

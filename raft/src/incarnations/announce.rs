@@ -127,8 +127,7 @@ async fn announce_to(tracker: &IncarnationTracker, channels: &Arc<PeerChannels>,
                     counter)");
             }
             tracing::debug!(%node, status = %carrack_ports::error_chain::describe(&status), "cannot announce this server's incarnation (start counter) to a peer");
-            // Releases at feature level 1 do not implement this RPC, so do not retry early.
-            return status.code() == tonic::Code::Unimplemented;
+            return false;
         }
     };
 

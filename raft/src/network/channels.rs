@@ -155,9 +155,9 @@ impl PeerChannels {
         Ok(response.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().unix_ms)
     }
 
-    /// Returns the incarnation of the server at `address`. Returns `None` if it is unreachable or runs an older release.
+    /// Returns the incarnation of the server at `address`. Returns `None` if it is unreachable.
     pub(crate) async fn read_incarnation(self: &Arc<Self>, node: u64, address: &str) -> Option<IncarnationClaim> {
-        responder_incarnation(&self.control(node, address).read_clock(ReadClockRequest {}).await.ok()?)
+        responder_incarnation(&self.control(node, address).read_clock(ReadClockRequest {}).await.ok()?).ok()
     }
 
     /// Sends the list of agents connected to this server to a peer. Returns those that are also connected to the peer.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use carrack_authority::id::NodeId;
-use carrack_proto::{raft::Message, stored};
+use carrack_proto::raft::Message;
 use futures::{Stream, StreamExt, stream};
 use openraft::{
     BasicNode, OptionalSend,
@@ -26,22 +26,20 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 use super::{
-    INCARNATION_KEY, WireEncoding,
+    INCARNATION_KEY,
     announcements::omit_superseded,
     channels::{Client, PeerChannels},
-    decode,
     messages::VoteMessage,
+    missing_incarnation,
     transfers::{TransferProgress, Transfers},
-    wire::Wire,
+    wire::{Wire, decode, encode},
 };
 use crate::{
-    applied::StatePublisher,
     incarnations::{IncarnationClaim, IncarnationTracker},
     snapshot::{Snapshot, SnapshotData, SnapshotError, Snapshots, StoredSnapshot},
     type_config::{SnapshotMeta, TypeConfig, Vote},
@@ -51,7 +49,6 @@ use crate::{
 pub(crate) struct Network {
     pub(crate) channels: Arc<PeerChannels>,
     pub(crate) snapshots: Snapshots,
-    pub(crate) published: Arc<StatePublisher>,
     /// Outgoing snapshot transfers.
     pub(crate) sending: Arc<Transfers>,
     /// Last log index of a pending purge that is blocked because a follower is still streaming those entries.
@@ -86,7 +83,6 @@ impl Network {
             connect_timeout: self.channels.connect_timeout(),
             stall_timeout: self.channels.snapshot_stall_timeout(),
             snapshots: self.snapshots.clone(),
-            published: self.published.clone(),
             sending: self.sending.clone(),
             purging: self.purging.clone(),
             incarnations: self.incarnations.clone(),
@@ -104,7 +100,6 @@ pub(crate) struct Peer {
     connect_timeout: Duration,
     stall_timeout: Duration,
     snapshots: Snapshots,
-    published: Arc<StatePublisher>,
     sending: Arc<Transfers>,
     purging: Arc<AtomicU64>,
     incarnations: Arc<IncarnationTracker>,
@@ -139,7 +134,7 @@ fn unreachable<E: Error + 'static>(error: E) -> RPCError<TypeConfig> {
 }
 
 /// Waits for a response until openraft's hard timeout, and decodes it.
-async fn call<T: DeserializeOwned + Wire>(
+async fn call<T: Wire>(
     option: &RPCOption,
     response: impl Future<Output = Result<Response<Message>, Status>>,
 ) -> RpcResult<T> {
@@ -147,14 +142,10 @@ async fn call<T: DeserializeOwned + Wire>(
     decode(response.into_inner()).map_err(unreachable)
 }
 
-/// Returns the responder's incarnation from the response metadata. Releases at feature level 1 do not send it.
-pub(super) fn responder_incarnation<T>(response: &Response<T>) -> Option<IncarnationClaim> {
-    IncarnationClaim::from_text(response.metadata().get(INCARNATION_KEY)?.to_str().ok()?)
-}
-
-/// Returns the message encoding that every server can read at the current feature level.
-fn current_encoding(published: &StatePublisher) -> WireEncoding {
-    WireEncoding::for_level(published.current().state.cluster().feature_level())
+/// Returns the responder's incarnation from the response metadata.
+pub(super) fn responder_incarnation<T>(response: &Response<T>) -> Result<IncarnationClaim, Status> {
+    let text = response.metadata().get(INCARNATION_KEY).and_then(|value| value.to_str().ok());
+    text.and_then(IncarnationClaim::from_text).ok_or_else(missing_incarnation)
 }
 
 impl NetBackoff<TypeConfig> for Peer {
@@ -177,20 +168,15 @@ impl NetStreamAppend<TypeConfig> for Peer {
             // Wait for the first request before connecting, because openraft implements its backoff inside the request
             // stream.
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as _) };
-            let requests = stream::iter([first]).chain(omit_superseded(input));
-
-            // A request that cannot be encoded ends the stream, and openraft starts another.
-            let published = self.published.clone();
-            let messages = requests.map(move |request| current_encoding(&published).encode(&request));
-            let messages = messages.take_while(is_ok).filter_map(ok);
+            let messages = stream::iter([first]).chain(omit_superseded(input)).map(|request| encode(&request));
 
             // Opening a stream includes the handshake. openraft never cancels an open stream, so only the channel's
             // keepalive ends a stream to a peer that has stopped responding.
             let responses = timeout(self.connect_timeout, self.client.stream_append(messages)).await;
             let responses = responses.map_err(unreachable)?.map_err(unreachable)?;
 
-            let claim = responder_incarnation(&responses);
-            self.incarnations.check_peer(self.node, claim, None).await.map_err(unreachable)?;
+            let claim = responder_incarnation(&responses).map_err(unreachable)?;
+            self.incarnations.check_peer(self.node, Some(claim), None).await.map_err(unreachable)?;
 
             let node = self.node.0;
             let incarnations = self.incarnations.clone();
@@ -200,7 +186,7 @@ impl NetStreamAppend<TypeConfig> for Peer {
                 incarnations.check_not_excluded().map_err(unreachable)?;
 
                 let response: StreamAppendResult<TypeConfig> = response.and_then(decode).map_err(unreachable)?;
-                if let (Ok(Some(last)), Some(claim)) = (&response, claim) {
+                if let Ok(Some(last)) = &response {
                     incarnations.record_acknowledgement(node, claim.start, last.index);
                 }
                 check_not_left_behind(&response, purging.load(Ordering::Relaxed)).map_err(unreachable)?;
@@ -217,7 +203,7 @@ impl NetVote<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        call(&option, self.control.vote(self.message(&VoteMessage::from(request))?)).await
+        call(&option, self.control.vote(encode(&VoteMessage::from(request)))).await
     }
 
     async fn pre_vote(
@@ -225,7 +211,7 @@ impl NetVote<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        call(&option, self.control.pre_vote(self.message(&VoteMessage::from(request))?)).await
+        call(&option, self.control.pre_vote(encode(&VoteMessage::from(request)))).await
     }
 }
 
@@ -282,15 +268,11 @@ impl NetTransferLeader<TypeConfig> for Peer {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        call(&option, self.control.transfer_leader(self.message(&request)?)).await
+        call(&option, self.control.transfer_leader(encode(&request))).await
     }
 }
 
 impl Peer {
-    fn message<T: Serialize + Wire>(&self, value: &T) -> RpcResult<Message> {
-        current_encoding(&self.published).encode(value).map_err(unreachable)
-    }
-
     /// Returns the snapshot as a stream of messages: first the vote and the snapshot metadata, then the file in chunks.
     fn snapshot_messages(
         &self,
@@ -299,8 +281,7 @@ impl Peer {
         stored: StoredSnapshot,
         progress: Arc<TransferProgress>,
     ) -> Result<impl Stream<Item = Message> + Send + 'static, SnapshotError> {
-        let encoding = current_encoding(&self.published);
-        let head = encoding.encode(&(vote, meta))?;
+        let head = encode(&(vote, meta));
 
         let chunks = ReceiverStream::new(self.snapshots.stream_chunks(stored)?);
         // A read error ends the stream early. The receiver detects that the snapshot is truncated.
@@ -308,7 +289,7 @@ impl Peer {
             let chunk =
                 chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot file to send it")).ok()?;
             progress.add(chunk.len());
-            encoding.encode(&bytes::Bytes::from(chunk)).ok()
+            Some(encode(&bytes::Bytes::from(chunk)))
         });
         let chunks = chunks.take_while(|chunk| std::future::ready(chunk.is_some())).filter_map(std::future::ready);
 
@@ -323,17 +304,6 @@ fn check_not_left_behind(response: &StreamAppendResult<TypeConfig>, purging: u64
         }
         _ => Ok(()),
     }
-}
-
-fn is_ok(message: &Result<Message, stored::EncodeError>) -> std::future::Ready<bool> {
-    if let Err(error) = message {
-        tracing::error!(%error, "cannot encode log entries for a follower");
-    }
-    std::future::ready(message.is_ok())
-}
-
-fn ok(message: Result<Message, stored::EncodeError>) -> std::future::Ready<Option<Message>> {
-    std::future::ready(message.ok())
 }
 
 fn to_streaming_error(error: SnapshotError) -> StreamingError<TypeConfig> {

@@ -1,13 +1,11 @@
-//! Raft messages whose released format differs from openraft's current types. Field and variant order is the encoding
-//! at feature level 1, so it must not change.
+//! The vote request, whose released format differs from openraft's current type.
 
-use openraft::raft::{AppendError, AppendResult, VoteRequest};
-use serde::{Deserialize, Serialize};
+use openraft::raft::VoteRequest;
 
 use crate::type_config::{LogId, TypeConfig, Vote};
 
 /// A request for a vote or a pre-vote.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct VoteMessage {
     pub(super) vote: Vote,
     pub(super) last_log_id: Option<LogId>,
@@ -32,28 +30,6 @@ impl VoteMessage {
         let is_next_term = current.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
         let leadership_transfer_from = (self.is_transfer && is_next_term).then_some(current);
         VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
-    }
-}
-
-/// The response to the unary `Append` RPC.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) enum AppendResponse {
-    /// The follower appended all of the entries.
-    Success,
-    /// The follower appended the entries up to this one.
-    PartialSuccess(Option<LogId>),
-    /// The follower's log does not contain the entry that precedes the request's entries.
-    Conflict,
-    HigherVote(Vote),
-}
-
-impl From<AppendResult<TypeConfig>> for AppendResponse {
-    fn from(result: AppendResult<TypeConfig>) -> Self {
-        match result {
-            Ok(_) => Self::Success,
-            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
-            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
-        }
     }
 }
 

@@ -5,10 +5,7 @@
 
 use std::{
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Once},
     time::Duration,
 };
 
@@ -16,7 +13,7 @@ use bytes::Bytes;
 use carrack_authority::{
     audit::Origin,
     command::Command,
-    id::{FeatureLevel, NodeId, StoreId},
+    id::{NodeId, StoreId},
 };
 use carrack_proto::{
     raft::{
@@ -29,19 +26,18 @@ use carrack_proto::{
 use futures::{Stream, StreamExt, future::join_all};
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, VoteRequest};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
 use super::{
     CLUSTER_KEY, FORWARD_COMMANDS_MAX, ForwardResult, INCARNATION_KEY, KNOWN_INCARNATION_KEY, MESSAGE_BYTES_MAX,
-    NODE_KEY, STORE_KEY, WireEncoding,
+    NODE_KEY, STORE_KEY,
     channels::metadata_value,
-    decode,
-    messages::{AppendResponse, VoteMessage},
+    messages::VoteMessage,
+    missing_incarnation,
     transfers::TransferProgress,
-    wire::Wire,
+    wire::{UNKNOWN_ENCODING, Wire, decode, encode},
 };
 use crate::{
     incarnations::{IncarnationCheckError, IncarnationClaim, known_from_text, known_to_text},
@@ -87,12 +83,13 @@ impl RpcService {
 
         async move {
             let peer = caller?;
-            if let Some(known) = claim.and_then(|claim| self.core.incarnations.predecessor_of(peer, &claim)) {
+            let claim = claim.ok_or_else(missing_incarnation)?;
+            if let Some(known) = self.core.incarnations.predecessor_of(peer, &claim) {
                 Box::pin(self.refuse_clone(peer, known)).await?;
             }
             self.core
                 .incarnations
-                .check_peer(peer, claim, record_of_self)
+                .check_peer(peer, Some(claim), record_of_self)
                 .await
                 .map_err(incarnation_error_to_status)?;
             Ok(peer)
@@ -231,15 +228,17 @@ fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
-impl Core {
-    /// Decodes a Raft message. Also returns its encoding, which the response must use.
-    fn read<T: DeserializeOwned + Wire>(&self, message: Message) -> Result<(WireEncoding, T), Status> {
-        let encoding = WireEncoding::from_message(&message);
-        if encoding > WireEncoding::for_level(self.supports) {
-            return Err(Status::invalid_argument("the message is encoded in a format from a newer carrack release"));
-        }
-        Ok((encoding, decode(message)?))
+/// Decodes the request of `peer`. A peer that uses an unknown encoding retries without end, so only the first is logged.
+fn read<T: Wire>(peer: NodeId, message: Message) -> Result<T, Status> {
+    static WARNING: Once = Once::new();
+
+    if message.form.is_none() {
+        WARNING.call_once(|| tracing::warn!(from = %peer, "{UNKNOWN_ENCODING}"));
     }
+    decode(message)
+}
+
+impl Core {
     /// Rejects an append if the leader's log conflicts with a committed entry, or if this server is excluded from the
     /// cluster. It runs for every message, because a stream can outlive the check made when it opened.
     async fn check_history(&self, leader: NodeId, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
@@ -265,18 +264,6 @@ fn check_sender<T>(peer: NodeId, vote: &Vote, message: T) -> Result<T, Status> {
 impl Raft for RpcService {
     type StreamAppendStream = ResponseStream;
 
-    async fn append(&self, request: Request<Message>) -> GrpcResult<Message> {
-        let peer = self.peer(&request).await?;
-        let (encoding, append) = self.core.read::<AppendEntriesRequest<TypeConfig>>(request.into_inner())?;
-        let vote = append.vote;
-        let append = check_sender(peer, &vote, append)?;
-        self.core.check_history(peer, &append).await?;
-
-        self.core.leader_contact.record(peer);
-        let response = AppendResponse::from(self.core.raft.append_entries(append).await.map_err(internal)?);
-        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
-    }
-
     async fn stream_append(&self, request: Request<Streaming<Message>>) -> GrpcResult<ResponseStream> {
         let peer = self.peer(&request).await?;
         let mut messages = request.into_inner();
@@ -284,24 +271,20 @@ impl Raft for RpcService {
         let refused = Arc::new(Mutex::new(None));
         let refusal = refused.clone();
         let core = self.core.clone();
-        // Responses use the encoding of the latest request. A leader that has sent protobuf can read both encodings.
-        let received_protobuf = Arc::new(AtomicBool::new(false));
-        let respond_in_protobuf = received_protobuf.clone();
 
         let requests = async_stream::stream! {
             while let Some(message) = messages.next().await {
-                let append = message.and_then(|message| core.read::<AppendEntriesRequest<TypeConfig>>(message));
-                let append = append.and_then(|(encoding, append)| {
+                let append = message.and_then(|message| read::<AppendEntriesRequest<TypeConfig>>(peer, message));
+                let append = append.and_then(|append| {
                     let vote = append.vote;
-                    Ok((encoding, check_sender(peer, &vote, append)?))
+                    check_sender(peer, &vote, append)
                 });
                 let append = match append {
-                    Ok((encoding, append)) => core.check_history(peer, &append).await.map(|()| (encoding, append)),
+                    Ok(append) => core.check_history(peer, &append).await.map(|()| append),
                     refused => refused,
                 };
                 match append {
-                    Ok((encoding, append)) => {
-                        received_protobuf.store(encoding == WireEncoding::Protobuf, Ordering::Relaxed);
+                    Ok(append) => {
                         core.leader_contact.record(peer);
                         yield append;
                     }
@@ -321,10 +304,9 @@ impl Raft for RpcService {
         let responses = async_stream::stream! {
             let mut responses = std::pin::pin!(responses);
             while let Some(response) = responses.next().await {
-                let encoding = if respond_in_protobuf.load(Ordering::Relaxed) { WireEncoding::Protobuf } else { WireEncoding::Envelopes };
                 // The released message has no conflict hint, so the leader finds the matching entry by binary search.
                 let response = response.map(|response| -> StreamAppendResult<TypeConfig> { response.map_err(Into::into) });
-                yield response.map_err(internal).and_then(|response| encoding.encode(&response).map_err(internal));
+                yield response.map_err(internal).map(|response| encode(&response));
             }
             let refused = refused.lock().take();
             if let Some(status) = refused {
@@ -339,23 +321,23 @@ impl Raft for RpcService {
 
     async fn vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (encoding, vote) = self.core.read::<VoteMessage>(request.into_inner())?;
+        let vote = read::<VoteMessage>(peer, request.into_inner())?;
         let vote = check_sender(peer, &vote.vote, vote)?;
 
         let _no_campaign_in_between = self.core.vote_lock.lock().await;
         let current = self.core.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(internal)?;
         let response = self.core.raft.vote(vote.into_request(current)).await.map_err(internal)?;
-        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
+        Ok(Response::new(encode(&response)))
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (encoding, VoteMessage { vote, last_log_id, .. }) = self.core.read(request.into_inner())?;
+        let VoteMessage { vote, last_log_id, .. } = read(peer, request.into_inner())?;
         let request = check_sender(peer, &vote, VoteRequest::new(vote, last_log_id))?;
 
         let mut response = self.core.raft.pre_vote(request).await.map_err(internal)?;
         response.vote_granted &= !self.core.leader_contact.is_lease_renewed(self.core.tuning.election_max);
-        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
+        Ok(Response::new(encode(&response)))
     }
 
     async fn install_snapshot(&self, request: Request<Streaming<Message>>) -> GrpcResult<Message> {
@@ -363,7 +345,7 @@ impl Raft for RpcService {
         let mut messages = request.into_inner();
         let head = self.next_snapshot_message(&mut messages).await?;
         let head = head.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
-        let (encoding, (vote, meta)) = self.core.read::<(Vote, SnapshotMeta)>(head)?;
+        let (vote, meta) = read::<(Vote, SnapshotMeta)>(peer, head)?;
         check_sender(peer, &vote, ())?;
 
         let last = meta.last_log_id.map_or(0, |last| last.index);
@@ -376,22 +358,22 @@ impl Raft for RpcService {
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received(Box::new(received)) };
         let response: SnapshotResponse<TypeConfig> =
             self.core.raft.install_full_snapshot(vote, snapshot).await.map_err(internal)?;
-        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
+        Ok(Response::new(encode(&response)))
     }
 
     async fn transfer_leader(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (encoding, transfer) = self.core.read::<TransferLeaderRequest<TypeConfig>>(request.into_inner())?;
+        let transfer = read::<TransferLeaderRequest<TypeConfig>>(peer, request.into_inner())?;
         let from = *transfer.from_leader();
         let transfer = check_sender(peer, &from, transfer)?;
 
         let response = self.core.raft.handle_transfer_leader(transfer).await.map_err(internal)?;
-        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
+        Ok(Response::new(encode(&response)))
     }
 
     async fn forward(&self, request: Request<ForwardRequest>) -> GrpcResult<ForwardResponse> {
         let peer = self.peer(&request).await?;
-        let ForwardRequest { commands, wait_ms, reads, origins } = request.into_inner();
+        let ForwardRequest { commands, wait_ms, origins } = request.into_inner();
 
         let commands: Vec<Command> =
             stored::decode(Kind::Forward, &commands).map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -410,8 +392,6 @@ impl Raft for RpcService {
         let origins = origins.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
         let results = self.forward_all(peer, commands, origins, Duration::from_millis(wait_ms.into())).await;
-        let level = self.core.level().max(FeatureLevel(reads));
-        let results: Vec<ForwardResult> = results.into_iter().map(|result| result.readable_at(level)).collect();
         let outcomes = stored::encode(Kind::Outcomes, Schema::FIRST, &results).map_err(internal)?;
         Ok(Response::new(ForwardResponse { outcomes: outcomes.into() }))
     }

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use carrack_proto::{
-    raft::{self as wire, Message, append_response, entry, message::Form, stream_append_response, transfer_response},
-    stored::{Kind, v1},
+    raft::{self as wire, Message, entry, message::Form, stream_append_response, transfer_response},
+    stored::v1,
 };
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
@@ -12,7 +12,7 @@ use openraft::raft::{
 };
 use tonic::Status;
 
-use super::messages::{AppendResponse, VoteMessage};
+use super::messages::VoteMessage;
 use crate::type_config::{
     Commands, Entry, LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote,
     membership_from_stored, membership_to_stored,
@@ -20,22 +20,25 @@ use crate::type_config::{
 
 /// A type that can be sent as a Raft protobuf message.
 pub(super) trait Wire: Sized {
-    /// The envelope kind that carries this type at feature level 1.
-    const KIND: Kind = Kind::RaftMessage;
-
     /// Converts the value to its protobuf form.
     fn to_form(&self) -> Form;
     /// Converts from the protobuf form. Returns `None` if the message has a different type or lacks a required field.
     fn from_form(form: Form) -> Option<Self>;
 }
 
+/// The refusal of a message without a form. Only an older release sends one, while its datacenter is at feature level 1.
+pub(super) const UNKNOWN_ENCODING: &str = "the Raft message uses the encoding of feature level 1, which this release \
+    cannot read: run `carrack upgrade finish` on a server with 0.6.0, or upgrade every server to this release";
+
 /// Wraps `value` in a protobuf Raft message.
-pub(super) fn to_message<T: Wire>(value: &T) -> Message {
-    Message { envelope: Bytes::new(), form: Some(value.to_form()) }
+pub(super) fn encode<T: Wire>(value: &T) -> Message {
+    Message { form: Some(value.to_form()) }
 }
 
 /// Decodes a protobuf Raft message, or returns an `InvalidArgument` status.
-pub(super) fn from_form<T: Wire>(form: Form) -> Result<T, Status> {
+pub(super) fn decode<T: Wire>(message: Message) -> Result<T, Status> {
+    let form = message.form.ok_or_else(|| Status::invalid_argument(UNKNOWN_ENCODING))?;
+
     T::from_form(form)
         .ok_or_else(|| Status::invalid_argument("the Raft message has an unexpected type or lacks a required field"))
 }
@@ -111,28 +114,6 @@ impl Wire for AppendEntriesRequest<TypeConfig> {
             prev_log_id: request.previous.map(id_from_wire),
             entries: request.entries.into_iter().map(entry_from_wire).collect::<Option<_>>()?,
             leader_commit: request.committed.map(id_from_wire),
-        })
-    }
-}
-
-impl Wire for AppendResponse {
-    fn to_form(&self) -> Form {
-        let result = match self {
-            Self::Success => append_response::Result::All(wire::Nothing {}),
-            Self::PartialSuccess(last) => append_response::Result::Some(matched(*last)),
-            Self::Conflict => append_response::Result::Conflict(wire::Nothing {}),
-            Self::HigherVote(vote) => append_response::Result::HigherVote(vote_to_wire(vote)),
-        };
-        Form::Appended(wire::AppendResponse { result: Some(result) })
-    }
-
-    fn from_form(form: Form) -> Option<Self> {
-        let Form::Appended(response) = form else { return None };
-        Some(match response.result? {
-            append_response::Result::All(_) => Self::Success,
-            append_response::Result::Some(matched) => Self::PartialSuccess(matched.last.map(id_from_wire)),
-            append_response::Result::Conflict(_) => Self::Conflict,
-            append_response::Result::HigherVote(vote) => Self::HigherVote(vote_from_wire(vote)),
         })
     }
 }
@@ -218,8 +199,6 @@ impl Wire for (Vote, SnapshotMeta) {
 
 /// A chunk of a snapshot file.
 impl Wire for Bytes {
-    const KIND: Kind = Kind::SnapshotPiece;
-
     fn to_form(&self) -> Form {
         Form::SnapshotPiece(self.clone())
     }

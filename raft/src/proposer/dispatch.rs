@@ -8,7 +8,7 @@ use carrack_authority::{
     audit::Origin,
     command::Command,
     id::{FeatureLevel, NodeId},
-    levels::AUDIT,
+    levels::FORCED_LEVEL,
     outcome::Outcome,
     time::Timestamp,
 };
@@ -51,7 +51,6 @@ pub(crate) struct Dispatcher {
     pub(crate) clock: Arc<LeaderClock>,
     pub(crate) published: Arc<StatePublisher>,
     pub(crate) leadership: watch::Receiver<Leadership>,
-    pub(crate) supports: FeatureLevel,
     pub(crate) limits: InFlightLimits,
 }
 
@@ -224,8 +223,7 @@ impl DispatchLoop {
         let channels = self.dispatcher.channels.clone();
         let address = address.to_owned();
         let wait_max = self.dispatcher.limits.forward_timeout;
-        let reads = self.dispatcher.supports;
-        tokio::spawn(async move { forward(&channels, node, &address, wait_max, reads, flight).await });
+        tokio::spawn(async move { forward(&channels, node, &address, wait_max, flight).await });
     }
 }
 
@@ -267,11 +265,12 @@ pub(super) fn encode_entry(
         pending.iter().map(|pending| BorrowedProposal { proposer: pending.proposer, command: &pending.command });
     let entry = BorrowedEntry { stamp, proposals: proposals.collect() };
 
+    // The higher schema tells a server with an older release that it needs a newer one.
+    let is_forced = pending.iter().any(|pending| matches!(pending.command, Command::ForceFeatureLevel));
+    let level = if is_forced { level.max(FORCED_LEVEL) } else { level };
+
     let bytes = match origins(pending) {
-        // A proposer that attaches an origin has applied the upgrade, possibly before this server.
-        Some(origins) => {
-            stored::encode(Kind::AttributedCommands, Schema::for_level(level.max(AUDIT)), &(entry, origins))
-        }
+        Some(origins) => stored::encode(Kind::AttributedCommands, Schema::for_level(level), &(entry, origins)),
         None => stored::encode(Kind::Commands, Schema::for_level(level), &entry),
     };
 
@@ -301,14 +300,7 @@ async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: InFlightBatc
 }
 
 /// Forwards a batch to the leader and waits for the results.
-async fn forward(
-    channels: &Arc<PeerChannels>,
-    node: u64,
-    address: &str,
-    wait_max: Duration,
-    reads: FeatureLevel,
-    flight: InFlightBatch,
-) {
+async fn forward(channels: &Arc<PeerChannels>, node: u64, address: &str, wait_max: Duration, flight: InFlightBatch) {
     let (commands, origins) = match encode_forwarded(flight.pending()) {
         Ok(encoded) => encoded,
         Err(error) => {
@@ -323,7 +315,7 @@ async fn forward(
     let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
 
     let mut client = channels.control(node, address);
-    let request = ForwardRequest { commands, wait_ms, reads: reads.0, origins };
+    let request = ForwardRequest { commands, wait_ms, origins };
     // The leader responds by its deadline at the latest, so wait only slightly longer than that.
     match timeout(wait + RETRY_DELAY, client.forward(request)).await {
         Ok(Ok(response)) => match stored::decode::<Vec<ForwardResult>>(Kind::Outcomes, &response.get_ref().outcomes) {
@@ -349,7 +341,7 @@ fn encode_forwarded(pending: &[PendingProposal]) -> Result<(Bytes, Bytes), store
     let commands = encode_commands(&commands)?;
 
     let origins = match origins(pending) {
-        Some(origins) => stored::encode(Kind::Origins, Schema::for_level(AUDIT), &origins)?,
+        Some(origins) => stored::encode(Kind::Origins, Schema::FIRST, &origins)?,
         None => Vec::new(),
     };
 

@@ -221,7 +221,6 @@ impl Replica {
         let network = Network {
             channels: channels.clone(),
             snapshots: snapshots.clone(),
-            published: published.clone(),
             sending: sending.clone(),
             purging: purging.clone(),
             incarnations: incarnations.clone(),
@@ -271,7 +270,6 @@ impl Replica {
             clock: clock.clone(),
             published: published.clone(),
             leadership: leadership_updates.clone(),
-            supports,
             limits: tuning.in_flight_limits(),
         };
         tasks.spawn(dispatcher.run());

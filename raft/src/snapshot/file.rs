@@ -309,8 +309,8 @@ impl Reader {
 /// `State::apply` never creates a record above that level. If it did, the higher schema version would give older
 /// servers a clear error, and newer servers could continue.
 fn schema_for_records(records: &[StateRecord], level: FeatureLevel) -> Schema {
-    // No record can exceed the highest level, so the scan of every field would find nothing.
-    if level == FeatureLevel::SUPPORTED {
+    // No record can exceed the highest level, and the rules of the levels below the oldest one never change.
+    if !(FeatureLevel::OLDEST..FeatureLevel::SUPPORTED).contains(&level) {
         return Schema::for_level(level);
     }
 

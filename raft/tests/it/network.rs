@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use carrack_authority::id::{NodeId, StoreId};
-use carrack_proto::raft::{ForwardRequest, Message, ReadIndexRequest, raft_client::RaftClient};
+use carrack_proto::raft::{ForwardRequest, Message, ReadIndexRequest, message::Form, raft_client::RaftClient};
 use carrack_raft::ports::Dialer;
 use hyper_util::rt::TokioIo;
 use tonic::{
@@ -29,6 +29,7 @@ fn request<T>(message: T, node: u64, store: StoreId, cluster: &str) -> Request<T
     request.metadata_mut().insert("carrack-node", node.to_string().parse().unwrap());
     request.metadata_mut().insert("carrack-store", store.to_string().parse().unwrap());
     request.metadata_mut().insert("carrack-cluster", cluster.parse().unwrap());
+    request.metadata_mut().insert("carrack-start", "1-1-0-0".parse().unwrap());
     request
 }
 
@@ -52,6 +53,12 @@ async fn peer_with_a_wrong_node_store_or_cluster_id_is_rejected() {
     assert_eq!(read_index(2, store(2), other).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(read_index(2, store(2), "nonsense").await.unwrap_err().code(), Code::Unauthenticated);
 
+    let mut without_incarnation = request(ReadIndexRequest {}, 2, store(2), &cluster_id);
+    without_incarnation.metadata_mut().remove("carrack-start");
+    let error = client.read_index(without_incarnation).await.unwrap_err();
+    assert_eq!(error.code(), Code::Unauthenticated);
+    assert!(error.message().contains("upgrade the other server"), "{error}");
+
     let bare = client.read_index(ReadIndexRequest {}).await.unwrap_err();
     assert_eq!(bare.code(), Code::Unauthenticated);
 }
@@ -61,10 +68,7 @@ async fn malformed_messages_are_refused_and_change_nothing() {
     let cluster = Cluster::formed(1, quick()).await;
     let mut client = client(&cluster, 2, 1).await;
     let cluster_id = CLUSTER.to_string();
-    let junk = || Message { envelope: vec![7; 100].into(), form: None };
-
-    let refused = client.append(request(junk(), 2, store(2), &cluster_id)).await.unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
+    let junk = || Message { form: Some(Form::SnapshotPiece(vec![7; 100].into())) };
 
     let refused = client.vote(request(junk(), 2, store(2), &cluster_id)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
@@ -77,16 +81,29 @@ async fn malformed_messages_are_refused_and_change_nothing() {
     let mut responses = client.stream_append(stream).await.unwrap().into_inner();
     assert_eq!(responses.message().await.unwrap_err().code(), Code::InvalidArgument);
 
-    let forward =
-        ForwardRequest { commands: vec![1, 2, 3].into(), origins: Default::default(), wait_ms: u32::MAX, reads: 0 };
+    let forward = ForwardRequest { commands: vec![1, 2, 3].into(), origins: Default::default(), wait_ms: u32::MAX };
     let refused = client.forward(request(forward, 2, store(2), &cluster_id)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
 
-    let huge = Message { envelope: vec![0; 9 << 20].into(), form: None };
-    let refused = client.append(request(huge, 2, store(2), &cluster_id)).await.unwrap_err();
+    let huge = Message { form: Some(Form::SnapshotPiece(vec![0; 9 << 20].into())) };
+    let refused = client.vote(request(huge, 2, store(2), &cluster_id)).await.unwrap_err();
     assert_eq!(refused.code(), Code::OutOfRange);
 
     cluster.halt(1, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_uses_the_encoding_of_level_1_is_refused_with_the_remedy() {
+    let cluster = Cluster::formed(1, quick()).await;
+    let mut client = client(&cluster, 2, 1).await;
+
+    // That encoding has only field 1, which is reserved and therefore skipped.
+    let message = Message { form: None };
+    let stream = request(futures::stream::iter([message]), 2, store(2), &CLUSTER.to_string());
+    let refused = client.stream_append(stream).await.unwrap().into_inner().message().await.unwrap_err();
+
+    assert_eq!(refused.code(), Code::InvalidArgument);
+    assert!(refused.message().contains("run `carrack upgrade finish`"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
