@@ -8,7 +8,7 @@ use futures::{TryFutureExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 use tonic::{
-    Request, Response, Status,
+    Code, Request, Response, Status,
     transport::{Channel, Endpoint, Uri},
 };
 
@@ -57,12 +57,23 @@ where
 /// Returns a human-readable reason for a failed request. For a connection failure this is the source of the status,
 /// because the status message only repeats it.
 pub fn failure_reason(status: &Status) -> String {
+    // A gRPC server sends this status for a service or a method that it does not know.
+    if status.code() == Code::Unimplemented && status.message().is_empty() {
+        return "the peer does not support this call, because it runs an older release; upgrade it".into();
+    }
+
     std::error::Error::source(status).map_or_else(|| status.message().into(), describe)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_unexplained_missing_call_gets_the_advice_to_upgrade() {
+        assert!(failure_reason(&Status::unimplemented("")).ends_with("upgrade it"));
+        assert_eq!(failure_reason(&Status::unimplemented("the query is unknown")), "the query is unknown");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn request_times_out_without_a_response() {
@@ -71,7 +82,7 @@ mod tests {
             std::future::pending::<Result<Response<()>, Status>>()
         };
         let status = call_with_timeout(Duration::from_secs(7), (), never_responds).await.unwrap_err();
-        assert_eq!((status.code(), status.message()), (tonic::Code::DeadlineExceeded, "no response within 7s"));
+        assert_eq!((status.code(), status.message()), (Code::DeadlineExceeded, "no response within 7s"));
 
         let result = call_with_timeout(Duration::from_secs(7), 3, |request| async move {
             Ok(Response::new(request.into_inner() + 1))

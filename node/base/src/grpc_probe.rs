@@ -7,7 +7,7 @@ use carrack_proto::grpc_health::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 use parking_lot::Mutex;
-use tonic::transport::Uri;
+use tonic::{Code, transport::Uri};
 
 use crate::grpc_client::{connect, failure_reason};
 
@@ -21,6 +21,8 @@ pub enum GrpcProbeError {
     Origin,
     #[error("cannot start HTTP/2")]
     Connect(#[from] tonic::transport::Error),
+    #[error("the server does not implement the service grpc.health.v1.Health")]
+    NoHealthService,
     #[error("the health request failed: {0}")]
     Request(String),
     #[error("the status is {}", .0.as_str_name())]
@@ -39,8 +41,10 @@ pub async fn check(stream: BoxedStream, origin: &str, service: &str) -> Result<(
     let channel = connect(|endpoint| endpoint.origin(origin), dial).await?;
     let mut client = HealthClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let response = client.check(HealthCheckRequest { service: service.into() }).await;
-    let response = response
-        .map_err(|status| GrpcProbeError::Request(format!("{}: {}", status.code(), failure_reason(&status))))?;
+    let response = response.map_err(|status| match status.code() {
+        Code::Unimplemented => GrpcProbeError::NoHealthService,
+        code => GrpcProbeError::Request(format!("{code}: {}", failure_reason(&status))),
+    })?;
 
     match response.get_ref().status() {
         ServingStatus::Serving => Ok(()),

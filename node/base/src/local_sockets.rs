@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The metadata with which an agent's socket responds to a registration. It has the IP address under which the catalog
-/// lists the caller, and is sent from feature level 6.
+/// lists the caller.
 pub const REGISTERED_ADDRESS_KEY: &str = "carrack-registered-address";
 
 /// Interval at which an idle listener checks that its socket file still exists.

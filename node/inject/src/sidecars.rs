@@ -235,7 +235,6 @@ impl Sidecars<'_> {
             ]);
         }
         if self.service_port.is_some() || self.transparency.is_some() {
-            // This is a flag, because an older image must fail instead of passing on a forged identity header.
             arguments.extend(self.annotations.http_ports.iter().map(|port| format!("--http-port={port}")));
         }
         if let Some(HealthCheck { http: Some(check), .. }) = &self.health {
@@ -249,7 +248,6 @@ impl Sidecars<'_> {
         arguments
     }
 
-    /// Returns the options that are newer than 0.5.0. An image of that release ignores a variable, but refuses a flag.
     fn proxy_variables(&self) -> Vec<Value> {
         let mut variables = Vec::new();
         if self.service_port.is_some() && !self.annotations.forwards_to_localhost {

@@ -286,7 +286,7 @@ impl AgentClient {
 }
 
 /// Adds the metadata that the Workload API requires.
-pub(super) fn workload_request<T>(message: T) -> Request<T> {
+fn workload_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
     request

@@ -32,8 +32,6 @@ const REFUSAL_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The reason why a registration or a subscription does not work.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DiscoveryError {
-    #[error("the agent runs an older release without this part of the service catalog; upgrade the agent")]
-    OlderAgent,
     #[error("{0}")]
     Refused(String),
     #[error("the agent is unavailable: {0}")]
@@ -45,7 +43,7 @@ pub(crate) enum DiscoveryError {
 impl DiscoveryError {
     /// Returns whether the error is likely to last until an operator acts.
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Self::OlderAgent | Self::Refused(_))
+        matches!(self, Self::Refused(_))
     }
 
     fn retry_delay(&self) -> Duration {
@@ -56,7 +54,6 @@ impl DiscoveryError {
 impl From<Status> for DiscoveryError {
     fn from(status: Status) -> Self {
         match status.code() {
-            Code::Unimplemented => Self::OlderAgent,
             Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled | Code::DeadlineExceeded => {
                 Self::Unavailable(failure_reason(&status))
             }

@@ -11,14 +11,11 @@ use carrack_authority::{
     spiffe::{SpiffeUri, TrustDomain},
 };
 use carrack_base::{grpc_client::failure_reason, log, tls::mesh::TrustUpdate};
-use carrack_proto::{
-    socket::{Trust, WatchTrustRequest, connections_client::ConnectionsClient},
-    workload::{X509BundlesRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
-};
+use carrack_proto::socket::{Trust, WatchTrustRequest, connections_client::ConnectionsClient};
 use tokio::{sync::watch, time::sleep};
-use tonic::{Code, Status, transport::Channel};
+use tonic::Status;
 
-use crate::agent::{AgentClient, RETRY_DELAY, certificates, workload_request};
+use crate::agent::{AgentClient, RETRY_DELAY, certificates};
 
 /// Size limit of an update. The maximum number of revocations in a datacenter takes 4.4 MB.
 const UPDATE_BYTES_MAX: usize = 32 << 20;
@@ -47,11 +44,8 @@ pub(super) async fn watch(agent: &AgentClient, has_trust: watch::Sender<bool>) {
 
 async fn watch_once(agent: &AgentClient, apply: &mut (impl FnMut(TrustUpdate) + Send)) -> Result<(), Status> {
     let channel = agent.socket().connect().await?;
-    let mut client = ConnectionsClient::new(channel.clone()).max_decoding_message_size(UPDATE_BYTES_MAX);
-    let mut updates = match client.watch_trust(WatchTrustRequest {}).await {
-        Err(status) if status.code() == Code::Unimplemented => return watch_bundles(channel, apply).await,
-        response => response?.into_inner(),
-    };
+    let mut client = ConnectionsClient::new(channel).max_decoding_message_size(UPDATE_BYTES_MAX);
+    let mut updates = client.watch_trust(WatchTrustRequest {}).await?.into_inner();
 
     while let Some(Trust { bundles, revoked_serials, revoked_issuers, revoked_keys }) = updates.message().await? {
         apply(TrustUpdate {
@@ -66,21 +60,6 @@ async fn watch_once(agent: &AgentClient, apply: &mut (impl FnMut(TrustUpdate) + 
                 .map(|bytes| parse_id(bytes).map(KeyId))
                 .collect::<Result<_, _>>()?,
         });
-    }
-    Ok(())
-}
-
-/// Watches only the trust bundles. This is the fallback for an agent of an older release.
-async fn watch_bundles(channel: Channel, apply: &mut (impl FnMut(TrustUpdate) + Send)) -> Result<(), Status> {
-    let mut client = SpiffeWorkloadApiClient::new(channel).max_decoding_message_size(UPDATE_BYTES_MAX);
-    let mut updates = client.fetch_x509_bundles(workload_request(X509BundlesRequest {})).await?.into_inner();
-    log::warn!(
-        "the agent is an older release that does not report revocations, so the proxy cannot detect a revoked \
-         upstream; upgrade the agent"
-    );
-
-    while let Some(update) = updates.message().await? {
-        apply(TrustUpdate { bundles: parse_bundles(&update.bundles)?, ..TrustUpdate::default() });
     }
     Ok(())
 }

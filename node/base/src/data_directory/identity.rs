@@ -11,8 +11,7 @@ use uuid::Uuid;
 
 /// The format version of a directory with plaintext keys.
 const PLAINTEXT_FORMAT: u32 = 1;
-/// The format version of a directory with encrypted keys. The fields are the same. Older releases cannot decrypt the
-/// keys, and refuse this version.
+/// The format version of a directory with encrypted keys. The fields are the same.
 const ENCRYPTED_FORMAT: u32 = 2;
 
 /// A server's permanent identity. A server that loses it must rejoin as a new server.

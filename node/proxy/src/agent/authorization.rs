@@ -6,18 +6,15 @@ use bytes::Bytes;
 use carrack_authority::{
     access::intention::{ClientId, RequestRules, ServicePort},
     spiffe::Name,
-    x509::pem::encode_certificates,
 };
 use carrack_base::{
     grpc_client::{call_with_timeout, failure_reason},
     tls::mesh::MeshPeer,
 };
-use carrack_client::url::encode_path_segment;
 use carrack_proto::{
     convert::socket::rules_from_wire,
     envoy_auth::{
-        AttributeContext, CheckRequest, Peer, RECHECK_EXTENSION, SERVICE_EXTENSION,
-        authorization_client::AuthorizationClient,
+        AttributeContext, CheckRequest, RECHECK_EXTENSION, SERVICE_EXTENSION, authorization_client::AuthorizationClient,
     },
     socket::{
         AuthorizeRequest, ReportRequestsRequest, RequestCounts,
@@ -25,7 +22,7 @@ use carrack_proto::{
         connections_client::ConnectionsClient,
     },
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::AgentClient;
 
@@ -71,13 +68,7 @@ impl AgentClient {
         };
 
         let mut client = ConnectionsClient::new(self.current_channel()?);
-        let response =
-            match call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.authorize(request)).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    return self.authorize_with_older_agent(destination, peer, is_recheck).await;
-                }
-                response => response?,
-            };
+        let response = call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.authorize(request)).await?;
 
         match (response.decision, destination.port) {
             (Some(Decision::Allowed(_)), _) => Ok(Verdict::Allowed),
@@ -97,50 +88,26 @@ impl AgentClient {
         rules_from_wire(rules, &client, port).map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Agents below feature level 6 have only Envoy's call, in which HTTP rules deny a connection.
-    async fn authorize_with_older_agent(
-        &self,
-        destination: &Destination,
-        peer: &MeshPeer,
-        is_recheck: bool,
-    ) -> Result<Verdict, Status> {
-        let certificate = encode_path_segment(&encode_certificates(&peer.chain));
-        let source = Peer { principal: peer.id.to_string(), certificate };
-        let Some(reason) = self.check(&destination.service, Some(source), is_recheck).await? else {
-            return Ok(Verdict::Allowed);
-        };
-
-        let remedy = if destination.is_http {
-            "upgrade the agent"
-        } else {
-            "upgrade the agent, and set --http-port for HTTP rules"
-        };
-        Ok(Verdict::Denied(format!(
-            "{reason}; the agent is an older release, with which an intention with HTTP rules denies every \
-             connection, and so does one that restricts a port; to enforce such rules, {remedy}"
-        )))
-    }
-
     /// Checks that the agent can make decisions. It denies a request without a client, but only after it has checked
     /// its own state and the proxy's permissions. That denial appears in no metric or traffic report.
     pub(crate) async fn probe_authorization(&self, service: &Name) -> io::Result<()> {
-        self.check(service, None, true).await.map(drop).map_err(|status| io::Error::other(failure_reason(&status)))
+        self.request_denials(service).await.map_err(|status| io::Error::other(failure_reason(&status)))
     }
 
-    /// Makes Envoy's call. Returns the reason if the client is denied.
-    async fn check(&self, service: &Name, source: Option<Peer>, is_recheck: bool) -> Result<Option<String>, Status> {
-        let mut attributes = AttributeContext { source, ..AttributeContext::default() };
+    async fn request_denials(&self, service: &Name) -> Result<(), Status> {
+        // Only Envoy's call checks the agent's state before it denies such a request.
+        let mut attributes = AttributeContext::default();
         attributes.context_extensions.insert(SERVICE_EXTENSION.to_owned(), service.to_string());
-        if is_recheck {
-            attributes.context_extensions.insert(RECHECK_EXTENSION.to_owned(), String::new());
-        }
+        attributes.context_extensions.insert(RECHECK_EXTENSION.to_owned(), String::new());
 
         let request = CheckRequest { attributes: Some(attributes) };
         let mut client = AuthorizationClient::new(self.current_channel()?);
-        let response = call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.check(request)).await?;
+        call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.check(request)).await?;
 
-        let status = response.status.unwrap_or_default();
-        Ok((status.code != 0).then_some(status.message))
+        // The proxy must not be ready if its agent lacks the call that admits clients.
+        let request = AuthorizeRequest { service: service.to_string(), is_recheck: true, ..Default::default() };
+        let mut client = ConnectionsClient::new(self.current_channel()?);
+        call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.authorize(request)).await.map(drop)
     }
 
     pub(crate) async fn report_requests(

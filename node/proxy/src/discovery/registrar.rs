@@ -43,7 +43,7 @@ struct Progress {
 pub(crate) struct Registrar {
     socket: AgentSocket,
     progress: watch::Sender<Progress>,
-    /// `None` until an agent has sent the address, which agents below feature level 6 never do.
+    /// `None` until an agent has sent the address.
     registered_address: watch::Sender<Option<IpAddr>>,
 }
 

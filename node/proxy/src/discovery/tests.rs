@@ -248,7 +248,10 @@ async fn a_registration_survives_a_restart_reports_refusals_and_closes_on_drop()
 
     responder.try_send(Err(Status::unimplemented(""))).unwrap();
     let (requests, _responder) = next_call(&agent.registrations).await;
-    assert_eq!(registrar.check_registered(), Err(Unregistered::Failed(DiscoveryError::OlderAgent)));
+    let Err(Unregistered::Failed(DiscoveryError::Refused(reason))) = registrar.check_registered() else {
+        panic!("a missing call must count as a refusal");
+    };
+    assert!(reason.ends_with("upgrade it"), "{reason}");
 
     task.abort();
     let until_closed = requests.take_while(|request| ready(request.is_ok())).count();

@@ -4,6 +4,7 @@ use std::{io, sync::Arc};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::{
+    grpc_client::failure_reason,
     live_traffic::{Cause, Peer, Role},
     log,
     network::relay::BoxedRelayStream,
@@ -76,9 +77,10 @@ impl InboundClients {
                 Outcome::Denied
             }
             Err(status) => {
+                let reason = failure_reason(&status);
                 log::warn!(
                     client = name,
-                    reason = status.message(),
+                    reason,
                     "rejected a client connection, because the agent returned no authorization decision"
                 );
 
@@ -86,7 +88,7 @@ impl InboundClients {
                 self.health.authorization.request_probe();
 
                 let traffic = self.metrics.traffic.verified_peer(Role::Destination, &open.peer);
-                traffic.refuse(Cause::Undecided, status.message(), None);
+                traffic.refuse(Cause::Undecided, &reason, None);
                 Outcome::Undecided
             }
         };

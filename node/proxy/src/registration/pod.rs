@@ -60,7 +60,7 @@ impl PodHealth {
     }
 
     pub(super) async fn wait_for_first_state(&mut self) {
-        // Older servers never send one, and neither do servers that cannot watch the pod.
+        // Servers that cannot watch the pod never send one.
         let _ = timeout(FIRST_STATE_TIMEOUT, self.states.wait_for(Option::is_some)).await;
     }
 

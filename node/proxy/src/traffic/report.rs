@@ -14,13 +14,11 @@ use carrack_base::{
 use carrack_proto::traffic::{ProxyReport, ProxyStatus, proxy_reports_client::ProxyReportsClient};
 use futures::{Stream, StreamExt, stream};
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{agent::SharedAgent, health::Health, listeners::Listeners, metrics::ProxyMetrics};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after a refusal by an agent of an older release.
-const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of samples per message. The largest ones then still fit the agent's size limit.
 const BATCH_SAMPLES_MAX: usize = 100;
 
@@ -55,9 +53,6 @@ impl Reporter {
 
             if let Err(status) = result {
                 log::debug!(reason = failure_reason(&status), "cannot report the traffic to the agent; retrying");
-                if status.code() == Code::Unimplemented {
-                    sleep(UNSUPPORTED_RETRY_DELAY).await;
-                }
             }
         }
     }

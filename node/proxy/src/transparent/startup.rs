@@ -32,7 +32,7 @@ pub(crate) enum StartBlocker {
     AddressOutsideNetworks(IpAddr),
     #[error(
         "the mode of the pod's namespace is unknown; its label carrack.internal/mesh must be permissive or strict, and \
-         the servers must be at feature level 6 and able to watch it. `carrack status` gives the cause"
+         the servers must be able to watch it. `carrack status` gives the cause"
     )]
     UnknownMode,
     #[error(

@@ -211,7 +211,7 @@ impl MeshTrust {
 }
 
 /// Merges the reported revocations into the known ones. A revocation is never undone, but an agent can report fewer
-/// after it restarts: it may be an older release, or be connected to a lagging server. Entries are therefore dropped
+/// after it restarts: it may be connected to a lagging server. Entries are therefore dropped
 /// only when `count_max` is exceeded, and then only those that the agent no longer reports.
 fn merge_revocations<T: Ord>(known: &mut BTreeSet<T>, mut reported: BTreeSet<T>, count_max: usize) {
     if known.union(&reported).count() > count_max {
