@@ -213,7 +213,6 @@ async fn run(
     tracker.may_subscribe.subscribe().wait_for(|may_subscribe| *may_subscribe).await?;
     let mut list_receiver = None;
     if tracker.wants_crls {
-        // An older server ignores this request, and sends complete lists.
         send(&requests, Payload::WantsDeltas(Nothing {})).await;
         list_receiver = tracker.lists.assign_receiver();
     }

@@ -6,6 +6,7 @@ mod faults;
 mod forwards;
 mod https;
 mod lifecycle;
+mod old_agents;
 mod pod_agents;
 mod reads;
 mod responses;

@@ -5,6 +5,7 @@ use std::{fs, sync::Arc};
 use anyhow::Context;
 use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_authority::{
+    id::FeatureLevel,
     key::{Der, KeyKind},
     spiffe::{Identity, SpiffeId, SpiffePath},
     x509::{RequestedName, build_csr, pem},
@@ -22,6 +23,7 @@ use carrack_base::{
 use carrack_ports::WallClock;
 use carrack_proto::{
     agent::{JoinRequest, agents_client::AgentsClient},
+    convert::agent::READS_KEY,
     server::{SignRequest, SignResponse, certificates_client::CertificatesClient},
 };
 use hyper_util::rt::TokioIo;
@@ -82,6 +84,13 @@ pub async fn connect_agent_over(
     let client_identity = Arc::new(ServerIdentity::default());
     client_identity.set_credential(credential)?;
     channel(ClientDialer::with_client_identity(network, roots, &clock(), client_identity), address).await
+}
+
+/// Returns the request with which an agent that supports `level` opens its stream.
+pub fn follow_request<T>(level: FeatureLevel, messages: T) -> Request<T> {
+    let mut request = Request::new(messages);
+    request.metadata_mut().insert(READS_KEY, level.0.into());
+    request
 }
 
 async fn channel(dialer: ClientDialer, address: &str) -> anyhow::Result<Channel> {

@@ -176,8 +176,8 @@ impl CertificateRenewalTask {
             match self.link.renew(&csr(RequestedName::LoopbackLeaf(&identity))?).await {
                 Err(status) if status.code() == Code::InvalidArgument => {
                     let reason = format!(
-                        "listen.https has no certificate for localhost, which needs feature level 4 and a root whose \
-                         name constraints allow it; the server responded: {}",
+                        "listen.https has no certificate for localhost, which needs a root whose name constraints \
+                         allow it; the server responded: {}",
                         status.message()
                     );
                     problem.send_replace(Some(reason.clone()));

@@ -29,7 +29,6 @@ async fn send(link: &ServerLink, report: SubscriberReport) -> Result<Revision, R
         CrlSubscriber { name: report.name, acknowledged: report.acknowledged.0, expires_at_ms: report.expires_at.0 };
     let call = |request| async move { AgentsClient::new(channel).subscribe_to_crls(request).await };
     let admission = call_with_timeout(REPORT_TIMEOUT, request, call).await.map_err(|status| match status.code() {
-        Code::Unimplemented => ReportError::Refused("the servers run a release without CRLs; upgrade them".into()),
         Code::FailedPrecondition => ReportError::Refused(failure_reason(&status)),
         _ => ReportError::Unavailable(failure_reason(&status)),
     })?;

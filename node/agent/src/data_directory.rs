@@ -9,8 +9,8 @@ use std::{
 };
 
 use carrack_authority::{
+    id::FeatureLevel,
     key::{Der, KeyKind},
-    levels::TOMBSTONES,
     spiffe::{Identity, Name, SpiffeError, SpiffeId, SpiffePath, TrustDomain},
     x509::pem,
 };
@@ -192,7 +192,7 @@ impl AgentDirectory {
     }
 
     pub fn save_revocations(&self, revocations: &KnownRevocations) -> Result<(), AgentDirectoryError> {
-        let bytes = stored::encode(Kind::AgentRevocations, Schema::for_level(TOMBSTONES), revocations);
+        let bytes = stored::encode(Kind::AgentRevocations, Schema::for_level(FeatureLevel::OLDEST), revocations);
         let saved = bytes.map_err(io::Error::other).and_then(|bytes| self.files.replace(REVOCATIONS_FILE, &bytes));
         saved.map_err(|source| AgentDirectoryError::Io {
             what: "write",

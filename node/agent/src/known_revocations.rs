@@ -26,15 +26,15 @@ pub struct KnownRevocations {
 }
 
 /// Returns whether a revocation that a server no longer lists has not expired, so that the server must have lost it.
-fn is_lost(until: Timestamp, expiry_cutoff: Option<Timestamp>, now: Timestamp) -> bool {
-    expiry_cutoff.is_some_and(|cutoff| until >= cutoff.max(now))
+fn is_lost(until: Timestamp, expiry_cutoff: Timestamp, now: Timestamp) -> bool {
+    until >= expiry_cutoff.max(now)
 }
 
 impl KnownRevocations {
     /// Records the revocations in `bundle`, and applies the earlier ones to it. Returns the roots that the bundle
     /// wrongly trusts: each was revoked, or has a revoked issuer that the bundle omits.
     pub(super) fn apply_to_bundle(&mut self, bundle: &mut BundleUpdate, now: Timestamp) -> BTreeSet<KeyId> {
-        self.keys.retain(|_, until| *until >= bundle.expiry_cutoff.unwrap_or_default().min(now));
+        self.keys.retain(|_, until| *until >= bundle.expiry_cutoff.min(now));
         self.keys.extend(&bundle.revoked_keys);
         while self.keys.len() > KEYS_MAX
             && let Some(first) = self.keys.iter().min_by_key(|(_, until)| **until).map(|(id, _)| *id)
@@ -143,10 +143,9 @@ mod tests {
             is_disputed
         };
 
-        assert!(is_kept(vec![trusted.clone()], Some(NOW)));
-        assert!(!is_kept(vec![trusted.clone()], Some(Timestamp(201))), "the server has dropped it as expired");
-        assert!(!is_kept(vec![trusted.clone()], None), "an older server does not report its cutoff");
-        assert!(!is_kept(vec![root(2, RootPhase::Active)], Some(NOW)));
+        assert!(is_kept(vec![trusted.clone()], NOW));
+        assert!(!is_kept(vec![trusted.clone()], Timestamp(201)), "the server has dropped it as expired");
+        assert!(!is_kept(vec![root(2, RootPhase::Active)], NOW));
     }
 
     #[test]
@@ -166,9 +165,9 @@ mod tests {
         let mut known = KnownRevocations::default();
         let [early, late] = [1, 2].map(|number| Serial([number; 20]));
         let leaves = [(early, Timestamp(150)), (late, Timestamp(250))].into();
-        known.apply_to_leaves(RevokedLeaves { leaves, expiry_cutoff: Some(NOW) }, NOW);
+        known.apply_to_leaves(RevokedLeaves { leaves, expiry_cutoff: NOW }, NOW);
 
-        let empty = RevokedLeaves { leaves: BTreeMap::new(), expiry_cutoff: Some(Timestamp(200)) };
+        let empty = RevokedLeaves { leaves: BTreeMap::new(), expiry_cutoff: Timestamp(200) };
         assert_eq!(known.apply_to_leaves(empty, NOW), [late].into());
     }
 }

@@ -215,9 +215,7 @@ impl RemoteLeafSource {
             issuer,
             root,
             index: signed.revision,
-            // Servers of older releases do not send the revision of the service's DNS names, so use that of the
-            // issuance.
-            named_at: Revision(if signed.named_at == 0 { signed.revision } else { signed.named_at }),
+            named_at: Revision(signed.named_at),
             key,
         })
     }
@@ -283,9 +281,9 @@ fn issue_error_from_status(status: &Status) -> IssueError {
     match status.code() {
         Code::InvalidArgument => IssueError::InvalidRequest(text),
         Code::PermissionDenied | Code::Unauthenticated => {
-            let header = status.metadata().get(ERROR_REASON).map(MetadataValue::as_bytes);
-            // 403 is the HTTP equivalent of these gRPC codes.
-            IssueError::PermissionDenied { reason: ErrorReason::from_response(header, 403, &text), text }
+            let header = status.metadata().get(ERROR_REASON);
+            let reason = header.and_then(|value| ErrorReason::from_header(value.as_bytes()));
+            IssueError::PermissionDenied { reason, text }
         }
         Code::ResourceExhausted => IssueError::RateLimited { reason: text, retry_after: Duration::from_secs(1) },
         Code::DeadlineExceeded => IssueError::OutcomeUnknown,
@@ -302,15 +300,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_namespace_is_recognized_from_current_and_released_servers() {
-        let mut current = Status::permission_denied("any wording");
-        current.metadata_mut().insert(ERROR_REASON, MetadataValue::from_static("namespace_not_found"));
-        let released = Status::permission_denied("Permission denied: namespace `shop` not found");
+    fn a_missing_namespace_is_recognized_by_its_reason() {
+        let mut status = Status::permission_denied("any wording");
+        status.metadata_mut().insert(ERROR_REASON, MetadataValue::from_static("namespace_not_found"));
 
-        for status in [current, released] {
-            let text = status.message().into();
-            let reason = Some(ErrorReason::NamespaceNotFound);
-            assert_eq!(issue_error_from_status(&status), IssueError::PermissionDenied { text, reason });
-        }
+        let expected =
+            IssueError::PermissionDenied { text: "any wording".into(), reason: Some(ErrorReason::NamespaceNotFound) };
+        assert_eq!(issue_error_from_status(&status), expected);
     }
 }

@@ -44,11 +44,11 @@ pub use self::{
 };
 use self::{fair_limit::FairLimit, probe::Prober, table::Table};
 use crate::{
-    catalog::{Registry, ReportError},
+    catalog::Registry,
     state_cache::{CatalogRevision, StateCache},
 };
 
-/// How long a registration waits for the first heartbeat, which shows whether the datacenter has a catalog.
+/// How long a registration waits for the agent's first connection to a server.
 const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The addresses that checks may reach, besides loopback and the local address of the server connection.
@@ -73,8 +73,8 @@ pub struct Services {
     ttl_restarted: Notify,
     maintenance_outdated: Notify,
     reload_requested: Notify,
-    /// A feature level never decreases, so this flag stays valid during an outage.
-    has_seen_catalog: AtomicBool,
+    /// Whether the agent has received a heartbeat since it started.
+    has_connected: AtomicBool,
 }
 
 impl Services {
@@ -100,7 +100,7 @@ impl Services {
             ttl_restarted: Notify::new(),
             maintenance_outdated: Notify::new(),
             reload_requested: Notify::new(),
-            has_seen_catalog: AtomicBool::new(false),
+            has_connected: AtomicBool::new(false),
         };
 
         services.restore_ttl_expiries();
@@ -111,8 +111,8 @@ impl Services {
     /// Runs the checks, retries failed writes and applies namespace deletions, until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         // Before its first connection, the agent can neither authenticate a TTL update nor recognize its own address.
-        self.wait_for_catalog(|catalog| matches!(catalog, CatalogRevision::Known { .. })).await;
-        self.has_seen_catalog.store(true, Ordering::Relaxed);
+        self.wait_for_heartbeat().await;
+        self.has_connected.store(true, Ordering::Relaxed);
 
         tokio::join!(
             self.run_checks(),
@@ -124,19 +124,20 @@ impl Services {
         );
     }
 
-    async fn require_catalog(&self) -> Result<(), ServiceError> {
-        let has_seen_catalog = self.has_seen_catalog.load(Ordering::Relaxed);
-        let heartbeat = self.wait_for_catalog(|catalog| has_seen_catalog || *catalog != CatalogRevision::Unknown);
-
-        match timeout(FIRST_HEARTBEAT_TIMEOUT, heartbeat).await {
-            Ok(CatalogRevision::Unsupported) => Err(ServiceError::NoCatalog(ReportError::Unsupported)),
-            Ok(_) => Ok(()),
-            Err(_) => Err(ServiceError::NeverConnected),
+    /// Waits until the agent knows its own address, which checks may reach. A later outage does not block.
+    async fn require_first_connection(&self) -> Result<(), ServiceError> {
+        if self.has_connected.load(Ordering::Relaxed) {
+            return Ok(());
         }
+        timeout(FIRST_HEARTBEAT_TIMEOUT, self.wait_for_heartbeat()).await.map_err(|_| ServiceError::NeverConnected)
     }
 
-    async fn wait_for_catalog(&self, condition: impl FnMut(&CatalogRevision) -> bool) -> CatalogRevision {
-        *self.state_cache.catalog_revision().wait_for(condition).await.expect("the state cache holds the sender")
+    async fn wait_for_heartbeat(&self) {
+        self.wait_for_catalog(|catalog| *catalog != CatalogRevision::Unknown).await;
+    }
+
+    async fn wait_for_catalog(&self, condition: impl FnMut(&CatalogRevision) -> bool) {
+        self.state_cache.catalog_revision().wait_for(condition).await.expect("the state cache holds the sender");
     }
 }
 

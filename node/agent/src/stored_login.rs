@@ -7,8 +7,7 @@ use std::{io, sync::Arc};
 
 use carrack_authority::{
     access::acl::{AccessorId, secrets::EncryptedSecret},
-    id::Digest,
-    levels::POD_STATES,
+    id::{Digest, FeatureLevel},
 };
 use carrack_base::keys::token_secrets::TokenCipher;
 use carrack_ports::{Entropy, Files};
@@ -47,7 +46,7 @@ impl LoginFile {
         entropy.fill(&mut nonce);
         let secret = cipher(pod_token).encrypt(AccessorId::ANONYMOUS, secret, nonce).map_err(io::Error::other)?;
 
-        let bytes = stored::encode(Kind::PodLogin, Schema::for_level(POD_STATES), &StoredLogin { secret });
+        let bytes = stored::encode(Kind::PodLogin, Schema::for_level(FeatureLevel::OLDEST), &StoredLogin { secret });
         self.0.replace(FILE, &bytes.map_err(io::Error::other)?)
     }
 

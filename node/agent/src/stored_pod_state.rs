@@ -5,7 +5,7 @@
 
 use std::{io, sync::Arc};
 
-use carrack_authority::levels::POD_STATES;
+use carrack_authority::id::FeatureLevel;
 use carrack_base::log;
 use carrack_ports::Files;
 use carrack_proto::{
@@ -64,7 +64,7 @@ impl PodStateFile {
         let PodState { is_ready, is_selected, service, pod_version, services_version } = state;
         let state = StoredPodState { is_ready, is_selected, service, pod_version, services_version };
 
-        let bytes = stored::encode(Kind::PodState, Schema::for_level(POD_STATES), &state);
+        let bytes = stored::encode(Kind::PodState, Schema::for_level(FeatureLevel::OLDEST), &state);
         self.0.replace(FILE, &bytes.map_err(io::Error::other)?)
     }
 }

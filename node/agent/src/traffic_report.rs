@@ -14,8 +14,8 @@ use carrack_proto::{
     convert::{agent::traffic_to_wire, mesh},
     traffic::{Sample, Samples},
 };
-use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Status};
+use tokio::time::{Instant, sleep_until};
+use tonic::Status;
 
 use crate::{live_traffic::LiveTraffic, server_connection::ServerLink};
 
@@ -29,8 +29,6 @@ const FLOW_BYTES: usize = 40;
 const LATENESS_MAX: Duration = Duration::from_secs(4);
 /// Timeout for a server to accept a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Retry delay for servers of an older release, which accept reports only after an upgrade.
-const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Sends traffic reports until the future is dropped.
 pub async fn report(link: &ServerLink, traffic: &Traffic, live: &LiveTraffic) {
@@ -60,10 +58,6 @@ pub async fn report(link: &ServerLink, traffic: &Traffic, live: &LiveTraffic) {
         if let Err(status) = send_reports(link, traffic, &mut counts).await {
             log::debug!(reason = failure_reason(&status), "cannot send the traffic report; retrying later");
             live.record_gap(counts.into_iter(), period);
-
-            if status.code() == Code::Unimplemented {
-                sleep(UNSUPPORTED_RETRY_DELAY).await;
-            }
         }
     }
 }

@@ -11,7 +11,6 @@ use carrack_authority::{
     audit::Actor,
     id::Digest,
     issuance::{HolderId, Review, SLOT_BYTES_MAX},
-    levels::MESH_TRUST,
     spiffe::{Identity, Name},
 };
 use carrack_base::log;
@@ -151,7 +150,7 @@ impl Reviewer {
         let is_uid =
             (1..=SLOT_BYTES_MAX).contains(&pod_uid.len()) && pod_uid.bytes().all(|byte| byte.is_ascii_graphic());
 
-        if is_uid && is_object_name(pod) && self.context.replica.state().state.cluster().supports(MESH_TRUST) {
+        if is_uid && is_object_name(pod) {
             (HolderId::Pod(format!("{}/{pod}", reviewed.account.namespace).into()), Some(pod_uid.clone()))
         } else {
             (HolderId::Server(self.context.identity.node), None)

@@ -23,7 +23,6 @@ use carrack_authority::{
     catalog::{CheckOutputs, Instance, InstanceKey, NodeResult, NodeUpdate},
     cluster::agent::Agent,
     id::{Digest, Revision},
-    levels::CATALOG_DETAILS,
 };
 use carrack_raft::{ProposeError, ReadError};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -165,9 +164,7 @@ fn compare_with(context: &ServerContext, state: &State, agent: &Agent, report: &
     if state.cluster().pod_of_agent(node).is_some() {
         diff.apply_pod_limit(state.catalog().on_node(node).map(|stored| stored.instance.definition.key()).collect());
     }
-    if state.cluster().supports(CATALOG_DETAILS) {
-        diff.add_outputs(report, |key| state.catalog().check_outputs(node, key), bytes_max);
-    }
+    diff.add_outputs(report, |key| state.catalog().check_outputs(node, key), bytes_max);
     let Diff { changes, refused, is_incomplete } = diff;
 
     let has_moved = state.catalog().node(node).is_some_and(|stored| stored.address != report.address);

@@ -32,8 +32,7 @@ use super::wan::{
 };
 use crate::{agent, wan};
 
-/// The gRPC metadata key for the highest feature level that an agent can read. Agents at feature level 1 do not send
-/// it.
+/// The gRPC metadata key for the highest feature level that an agent can read.
 pub const READS_KEY: &str = "carrack-reads";
 /// The gRPC metadata key for an agent's node name. The name is used only in messages; the agent is identified by its
 /// key.
@@ -77,17 +76,17 @@ pub struct BundleUpdate {
     pub sequence: u64,
     /// The revoked roots, withdrawn issuers and revoked JWT-SVID keys, with the time at which each would have expired.
     pub revoked_keys: BTreeMap<KeyId, Timestamp>,
-    /// The server has dropped the revocations that expired before this time. `None` from an older server.
-    pub expiry_cutoff: Option<Timestamp>,
+    /// The server has dropped the revocations that expired before this time.
+    pub expiry_cutoff: Timestamp,
 }
 
 /// The revoked leaves, as a server sends them to an agent.
 #[derive(Clone, Debug, Default)]
 pub struct RevokedLeaves {
-    /// The expiry time of each leaf. Older servers do not send it, and it is then the Unix epoch.
+    /// The expiry time of each leaf.
     pub leaves: BTreeMap<Serial, Timestamp>,
     /// See [`BundleUpdate::expiry_cutoff`].
-    pub expiry_cutoff: Option<Timestamp>,
+    pub expiry_cutoff: Timestamp,
 }
 
 /// A token's permissions in the datacenter, as a server sends them to an agent.
@@ -135,7 +134,7 @@ pub fn bundle_to_wire(bundle: &BundleUpdate) -> agent::Bundle {
         federated_bundles: bundle.federated_bundles.iter().map(federated_to_wire).collect(),
         sequence: bundle.sequence,
         revoked_keys: bundle.revoked_keys.iter().map(revoked_key_to_wire).collect(),
-        expiry_cutoff_ms: bundle.expiry_cutoff.map(|time| time.0),
+        expiry_cutoff_ms: Some(bundle.expiry_cutoff.0),
     }
 }
 
@@ -204,8 +203,12 @@ pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleUpdate, Malformed
         federated_bundles: bundle.federated_bundles.into_iter().map(federated_from_wire).collect::<Result<_, _>>()?,
         sequence: bundle.sequence,
         revoked_keys: bundle.revoked_keys.iter().map(revoked_key_from_wire).collect::<Result<_, _>>()?,
-        expiry_cutoff: bundle.expiry_cutoff_ms.map(Timestamp),
+        expiry_cutoff: expiry_cutoff_from_wire(bundle.expiry_cutoff_ms)?,
     })
+}
+
+fn expiry_cutoff_from_wire(milliseconds: Option<u64>) -> Result<Timestamp, MalformedMessage> {
+    milliseconds.map(Timestamp).ok_or_else(|| malformed_field("expiry cutoff", "it is missing"))
 }
 
 fn decode_revoked_issuer(message: &Bytes) -> Result<RevokedIssuer, MalformedMessage> {
@@ -369,14 +372,18 @@ pub fn revoked_to_wire(revocations: &Revocations, expiry_cutoff: Timestamp) -> a
 
 /// Decodes the revoked leaves received from a server.
 pub fn revoked_from_wire(message: &agent::Revoked) -> Result<RevokedLeaves, MalformedMessage> {
-    let expiries = message.until_ms.iter().map(|until| Timestamp(*until)).chain(std::iter::repeat(Timestamp::EPOCH));
+    if message.until_ms.len() != message.serials.len() {
+        return Err(malformed_field("revoked leaves", "the numbers of serial numbers and expiry times differ"));
+    }
+
+    let expiries = message.until_ms.iter().map(|until| Timestamp(*until));
     let leaves = message.serials.iter().zip(expiries).map(|(bytes, until)| {
         Ok((Serial((**bytes).try_into().map_err(|error| malformed_field("serial", error))?), until))
     });
 
     Ok(RevokedLeaves {
         leaves: leaves.collect::<Result<_, _>>()?,
-        expiry_cutoff: message.expiry_cutoff_ms.map(Timestamp),
+        expiry_cutoff: expiry_cutoff_from_wire(message.expiry_cutoff_ms)?,
     })
 }
 

@@ -40,7 +40,7 @@ macro_rules! convert_enum {
 convert_enum!(CheckStatus: Passing, Warning, Critical);
 convert_enum!(EndpointHealth: Passing, Warning, Unconfirmed, Critical);
 
-/// A gRPC check has no variant, because an older server would refuse the whole report. See `Check.is_grpc`.
+/// A gRPC check is sent as an HTTP check with `Check.is_grpc`.
 impl From<CheckKind> for catalog::CheckKind {
     fn from(kind: CheckKind) -> Self {
         match kind {
@@ -343,7 +343,6 @@ mod tests {
         }
         assert!(decode_query(&encode_query(Some(&target(FAILOVER_DATACENTERS_MAX + 1)))).is_err());
 
-        // An agent of 0.5.0 reads only `target`. It must find no query, and never one without its filter.
         let filter = InstanceFilter { tags: vec!["!canary".into()], meta: vec![("zone".into(), "a".into())] };
         let filtered = ResolvedQuery { filter, ..target(1) };
         assert_eq!(query_to_wire(Some(&filtered)).target, None);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use carrack_authority::{
-    levels::CRLS,
+    id::FeatureLevel,
     revocation::crl::{
         Crl,
         sync::{CrlInventory, CrlItem},
@@ -39,7 +39,7 @@ pub fn crl_from_wire(crl: &agent::Crl) -> Result<Crl, MalformedMessage> {
 }
 
 pub fn inventory_to_wire(inventory: &CrlInventory) -> Result<Bytes, EncodeError> {
-    stored::encode(Kind::CrlInventory, Schema::for_level(CRLS), inventory).map(Bytes::from)
+    stored::encode(Kind::CrlInventory, Schema::for_level(FeatureLevel::OLDEST), inventory).map(Bytes::from)
 }
 
 pub fn inventory_from_wire(bytes: &[u8]) -> Result<CrlInventory, DecodeError> {
@@ -47,7 +47,7 @@ pub fn inventory_from_wire(bytes: &[u8]) -> Result<CrlInventory, DecodeError> {
 }
 
 pub fn item_to_wire(item: &CrlItem) -> Result<Bytes, EncodeError> {
-    stored::encode(Kind::CrlItem, Schema::for_level(CRLS), item).map(Bytes::from)
+    stored::encode(Kind::CrlItem, Schema::for_level(FeatureLevel::OLDEST), item).map(Bytes::from)
 }
 
 pub fn item_from_wire(bytes: &[u8]) -> Result<CrlItem, DecodeError> {

@@ -65,7 +65,7 @@ pub(super) fn decode_revoked(mut document: &[u8]) -> Result<RevokedLeaves, Malfo
         leaves.push((serial, until));
     }
 
-    Ok(RevokedLeaves { leaves: BTreeMap::from_iter(leaves), expiry_cutoff: Some(expiry_cutoff) })
+    Ok(RevokedLeaves { leaves: BTreeMap::from_iter(leaves), expiry_cutoff })
 }
 
 fn take_field<const LENGTH: usize>(document: &mut &[u8]) -> Result<[u8; LENGTH], MalformedMessage> {

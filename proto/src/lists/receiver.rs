@@ -56,7 +56,7 @@ impl ListReceiver {
         self.roots = bundle.roots.iter().map(|root| (root.material.id, root.material.clone())).collect();
 
         // Use the previous cutoff, because the last delta of a CRL that has just expired can follow this bundle.
-        let cutoff = std::mem::replace(&mut self.expiry_cutoff, bundle.expiry_cutoff.unwrap_or_default());
+        let cutoff = std::mem::replace(&mut self.expiry_cutoff, bundle.expiry_cutoff);
         self.crls.retain(|_, base| self.roots.contains_key(&base.root) && base.not_after >= cutoff);
     }
 

@@ -16,9 +16,9 @@ const HISTORY_BYTES_MIN: usize = 4096;
 /// The messages in which an agent receives lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListFormat {
-    /// `Crl` and `Revoked`, which are always complete.
+    /// `Crl` and `Revoked`, which are always complete. An agent requests them after it has failed to rebuild a list.
     Plain,
-    /// `ListUpdate`, which requires feature level 5.
+    /// `ListUpdate`, which can contain only the changes.
     Deltas,
 }
 
@@ -26,8 +26,6 @@ pub enum ListFormat {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ListCursor {
     sent: Revision,
-    /// Versions up to this revision were sent as [`ListFormat::Plain`], so the agent cannot apply deltas to them.
-    plain_until: Revision,
 }
 
 impl ListCursor {
@@ -36,11 +34,8 @@ impl ListCursor {
     }
 
     /// Records that the stream has been sent the versions that were current at `revision`.
-    pub fn advance(&mut self, revision: Revision, format: ListFormat) {
+    pub fn advance(&mut self, revision: Revision) {
         self.sent = revision;
-        if format == ListFormat::Plain {
-            self.plain_until = revision;
-        }
     }
 }
 
@@ -119,8 +114,8 @@ impl DeltaHistory {
     }
 
     fn since(&self, cursor: &ListCursor) -> Option<Bytes> {
-        let (base, length) = self.suffixes.iter().rfind(|(revision, _)| *revision <= cursor.sent)?;
-        (*base > cursor.plain_until).then(|| self.suffix(*length))
+        let (_, length) = self.suffixes.iter().rfind(|(revision, _)| *revision <= cursor.sent)?;
+        Some(self.suffix(*length))
     }
 
     fn suffix(&self, length: usize) -> Bytes {

@@ -40,7 +40,7 @@ struct TestStream {
 impl TestStream {
     fn send(&mut self, list: &SharedList, format: ListFormat) -> Update {
         let encoded = list.update_for(&self.cursor, format);
-        self.cursor.advance(list.revision(), format);
+        self.cursor.advance(list.revision());
         FollowResponse::decode(encoded).unwrap().update.unwrap()
     }
 
@@ -180,7 +180,7 @@ proptest! {
             match event {
                 StreamEvent::Deliver => drop(stream.deliver(&list, &expected)),
                 StreamEvent::DeliverPlain => {
-                    prop_assert_eq!(stream.send(&list, ListFormat::Plain), Update::Revoked(expected));
+                    prop_assert_eq!(stream.clone().send(&list, ListFormat::Plain), Update::Revoked(expected));
                 }
                 StreamEvent::Lag => {}
                 StreamEvent::Reconnect => stream = TestStream::default(),

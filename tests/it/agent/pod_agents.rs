@@ -1,20 +1,21 @@
 //! The admission of pod agents, and the restrictions on their keys.
 
 use carrack_agent::enroll::agent_token::AgentTokenText;
+use carrack_authority::id::FeatureLevel;
 use carrack_base::tls::client::ServerRoots;
 use carrack_proto::agent::{
     Caller, FollowRequest, InstancePage, PodCaller, Seen, Traffic, agents_client::AgentsClient, follow_request::Payload,
 };
 use carrack_tests::{
     cluster::Cluster,
-    grpc::{connect_agent, join_agent},
+    grpc::{connect_agent, follow_request, join_agent},
     http::{HttpResponse, runtime},
     kubernetes::Kubernetes,
     status::wait_for_problem,
 };
 use futures::{Stream, StreamExt, stream};
 use serde_json::{Value, json};
-use tonic::{Code, transport::Channel};
+use tonic::{Code, Request, transport::Channel};
 
 type AgentClient = AgentsClient<Channel>;
 
@@ -72,8 +73,9 @@ impl Setup {
 }
 
 /// Returns a request stream that stays open after `payloads`.
-fn requests(payloads: Vec<Payload>) -> impl Stream<Item = FollowRequest> {
-    stream::iter(payloads).map(|payload| FollowRequest { payload: Some(payload) }).chain(stream::pending())
+fn requests(payloads: Vec<Payload>) -> Request<impl Stream<Item = FollowRequest>> {
+    let messages = stream::iter(payloads).map(|payload| FollowRequest { payload: Some(payload) });
+    follow_request(FeatureLevel::SUPPORTED, messages.chain(stream::pending()))
 }
 
 #[test]
@@ -95,6 +97,7 @@ fn a_pod_agent_is_admitted_only_by_the_rules_and_cannot_act_for_others() {
 
     runtime().block_on(assert_only_host_logs_in_callers(&mut pod, &mut host));
     assert_foreign_traffic_is_ignored(&setup, &mut pod, &mut host);
+    assert_old_sidecar_is_refused(&setup, &mut pod);
     assert_status_names_pod(&setup, &mut pod);
     runtime().block_on(assert_shared_resources_are_limited(&mut pod));
 }
@@ -124,6 +127,14 @@ fn assert_foreign_traffic_is_ignored(setup: &Setup, pod: &mut AgentClient, host:
     let activity = client.read("/v1/carrack/activity").expect("failed to read the activity");
     let denials = activity["DeniedConnections"].as_array().expect("the activity has no denials");
     assert_eq!(denials.iter().filter_map(Value::as_u64).sum::<u64>(), 1);
+}
+
+fn assert_old_sidecar_is_refused(setup: &Setup, pod: &mut AgentClient) {
+    let request = follow_request(FeatureLevel(FeatureLevel::OLDEST.0 - 1), stream::pending());
+    let refusal = runtime().block_on(pod.follow(request)).expect_err("the stream was opened");
+
+    assert!(refusal.message().contains("replace"), "{refusal}");
+    wait_for_problem(&setup.cluster, "peer_too_old", "");
 }
 
 fn assert_status_names_pod(setup: &Setup, pod: &mut AgentClient) {

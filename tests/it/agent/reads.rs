@@ -2,6 +2,7 @@
 
 use std::{fs, time::Duration};
 
+use carrack_authority::id::FeatureLevel;
 use carrack_base::tls::client::ServerRoots;
 use carrack_proto::agent::{
     FollowRequest, FollowResponse, Subscribe, agents_client::AgentsClient, follow_request::Payload,
@@ -9,7 +10,7 @@ use carrack_proto::agent::{
 };
 use carrack_tests::{
     cluster::Cluster,
-    grpc::{connect_agent, join_agent},
+    grpc::{connect_agent, follow_request, join_agent},
     http::runtime,
     tokens,
 };
@@ -67,8 +68,8 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
         let credential = join_agent(&address, &agent_token).await.expect("the agent failed to join");
         let channel = connect_agent(&address, roots, &credential).await.expect("the agent failed to connect");
         let (sender, receiver) = mpsc::channel(8);
-        let mut stream =
-            AgentsClient::new(channel).follow(ReceiverStream::new(receiver)).await.expect("failed to open the stream");
+        let request = follow_request(FeatureLevel::OLDEST, ReceiverStream::new(receiver));
+        let mut stream = AgentsClient::new(channel).follow(request).await.expect("failed to open the stream");
         let stream = stream.get_mut();
 
         let subscribe = async |number: u32, what: What| {

@@ -1,31 +1,11 @@
-//! The settings and the feature level that the identification of pods and systemd units needs.
+//! The settings that the identification of pods and systemd units needs.
 
-use std::fs;
-
-use carrack_tests::{
-    agent::Agent,
-    command::expect_failure,
-    kubernetes::Kubernetes,
-    server::{Server, Start},
-    wait,
-};
-use flate2::read::GzDecoder;
+use carrack_tests::{agent::Agent, cluster::Cluster, command::expect_failure, kubernetes::Kubernetes};
 use serde_json::json;
 
 #[test]
-fn rules_for_units_and_node_agent_accounts_wait_for_feature_level_4() {
-    let scratch = tempfile::tempdir().unwrap();
-    let mut server = Server::new("a", scratch.path());
-    let home = scratch.path().join("a");
-    tar::Archive::new(GzDecoder::new(&include_bytes!("../../stored/format-3.tar.gz")[..])).unpack(&home).unwrap();
-    let token = fs::read_to_string(home.join("token")).unwrap().trim().to_owned();
-    server.start(Start::Again);
-
-    let create_rule = |selector: &str, name: &str| {
-        let command = ["acl", "binding-rule", "create", "--method=unix", "--bind-type=service"];
-        server.carrack(&token, &[&command[..], &["--selector", selector, "--bind-name", name]].concat())
-    };
-
+fn node_agent_accounts_need_a_reviewer_that_may_read_pods() {
+    let cluster = Cluster::builder(1).form();
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let put_method = |account: &str| {
         let config = json!({
@@ -33,18 +13,9 @@ fn rules_for_units_and_node_agent_accounts_wait_for_feature_level_4() {
             "NodeAgentAccounts": [account],
         });
         let method = json!({ "Name": "nodes", "Type": "kubernetes", "Config": config });
-        server.client().with_token(&token).send("PUT", "/v1/acl/auth-method", Some(&method)).unwrap().body
+        cluster.client().send("PUT", "/v1/acl/auth-method", Some(&method)).unwrap().body
     };
 
-    wait::until("a rule without a unit", || create_rule("unix.user == \"systemd.unit\"", "web").output_or_reason());
-    expect_failure(&create_rule("systemd.unit != \"a.service\"", "web"), "upgrade finish");
-    expect_failure(&create_rule("", "${systemd.unit}"), "upgrade finish");
-    assert!(put_method("carrack/agent").contains("upgrade finish"));
-
-    wait::until("the upgrade to finish", || {
-        server.carrack(&token, &["upgrade", "finish"]).output_or_reason()?;
-        create_rule("systemd.unit != \"a.service\"", "web").output_or_reason()
-    });
     assert!(put_method("agent").contains("NAMESPACE/NAME"));
     assert!(put_method("carrack/agent").contains("lacks the cluster-wide permission to get pods and list pods"));
 

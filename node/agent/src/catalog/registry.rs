@@ -4,7 +4,6 @@ use std::{borrow::Cow, collections::BTreeMap, net::SocketAddr};
 
 use carrack_authority::{
     catalog::{CheckOutputs, Definition, INSTANCES_PER_AGENT_MAX, Instance, InstanceKey, InvalidInstance},
-    levels,
     spiffe::Name,
 };
 use tokio::sync::watch;
@@ -67,11 +66,6 @@ pub enum RegisterError {
 pub enum ReportError {
     #[error("the agent is not connected to a server, and will report the registration when it reconnects")]
     Disconnected,
-    #[error(
-        "service discovery needs feature level {}; upgrade all servers, then run `carrack upgrade finish`",
-        levels::CATALOG
-    )]
-    Unsupported,
     #[error("the agent cannot determine its own IP address; start it with --advertise-address")]
     NoAddress,
     #[error(

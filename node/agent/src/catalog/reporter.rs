@@ -20,7 +20,6 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use tonic::Code;
 
 use super::{Registry, ReportError, pages::paginate, store::Store};
 use crate::{
@@ -82,10 +81,7 @@ impl ReportTarget for ConnectedServer<'_> {
             self.link.add_process_id(request.metadata_mut());
             async move { AgentsClient::new(channel).report_instances(request).await }
         });
-        response.await.map_err(|status| match status.code() {
-            Code::Unimplemented => ReportError::Unsupported,
-            _ => ReportError::Failed(failure_reason(&status)),
-        })
+        response.await.map_err(|status| ReportError::Failed(failure_reason(&status)))
     }
 }
 
@@ -153,7 +149,7 @@ async fn wait_for_disconnection(heartbeats: &mut watch::Receiver<CatalogRevision
     let is_lost = |heartbeat: &CatalogRevision| match *heartbeat {
         // The channel can skip `Unknown` during a fast reconnection, but one server's revision never decreases.
         CatalogRevision::Known { as_of, .. } => as_of < std::mem::replace(&mut latest, as_of),
-        CatalogRevision::Unknown | CatalogRevision::Unsupported => true,
+        CatalogRevision::Unknown => true,
     };
     wait_for_heartbeat(heartbeats, is_lost).await;
 }
@@ -194,7 +190,6 @@ impl<T: ReportTarget> Reporter<'_, T> {
             let heartbeat = *heartbeats.borrow();
             self.set_error(match heartbeat {
                 CatalogRevision::Unknown => Some(ReportError::Disconnected),
-                CatalogRevision::Unsupported => Some(ReportError::Unsupported),
                 CatalogRevision::Known { .. } => None,
             });
 

@@ -241,12 +241,12 @@ async fn failures_and_refusals_are_retried_with_the_current_token() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_waits_for_the_feature_level() {
+async fn a_registration_waits_for_a_connection() {
     let (mut server, registry) = ScriptedServer::start(0);
-    server.heartbeats.send_replace(CatalogRevision::Unsupported);
+    server.heartbeats.send_replace(CatalogRevision::Unknown);
     let web = register(&registry, "web", 1).unwrap();
     server.assert_no_report().await;
-    assert_eq!(web.state(), LeaseState::Retrying(ReportError::Unsupported));
+    assert_eq!(web.state(), LeaseState::Retrying(ReportError::Disconnected));
 
     server.heartbeat(0, 1);
     assert_eq!(server.accept(2).await.instances.len(), 1);

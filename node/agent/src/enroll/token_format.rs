@@ -70,7 +70,7 @@ pub struct TokenParts {
     pub node: Option<Name>,
 }
 
-/// The JSON object inside a token. Older releases reject unknown fields.
+/// The JSON object inside a token. The previous release would reject a new field.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TokenJson {

@@ -1,6 +1,6 @@
 //! The channels for the reads that the agent forwards.
 //!
-//! Servers of every release allow 256 streams on a connection. Blocking queries therefore get additional connections,
+//! Servers allow 256 streams on a connection. Blocking queries therefore get additional connections,
 //! where they cannot delay a certificate request. So do reads from any server other than the current one. Such a
 //! connection closes with its last request.
 

@@ -1,7 +1,11 @@
 //! One open stream to a server: sends subscriptions and applies the responses to the state cache.
 
 use carrack_authority::{
-    access::acl::token::secret_digest, catalog::EndpointSelector, id::Revision, spiffe::Name, time::Timestamp,
+    access::acl::token::secret_digest,
+    catalog::EndpointSelector,
+    id::{FeatureLevel, Revision},
+    spiffe::Name,
+    time::Timestamp,
 };
 use carrack_base::{log, transparent::RequestCursor};
 use carrack_ports::error_chain::format_chain;
@@ -41,7 +45,7 @@ impl Session<'_> {
 
         let first = wait_until_caught_up(&mut responses, state_cache.newest(), self.server).await?;
         if let Some(Update::Alive(heartbeat)) = &first.update {
-            state_cache.record_catalog_revision(catalog_revision(heartbeat, Revision(first.revision)));
+            state_cache.record_catalog_revision(catalog_revision(heartbeat, Revision(first.revision))?);
         }
 
         if !self.link.delta_fallback.is_active() {
@@ -175,7 +179,7 @@ impl Session<'_> {
         let topic = self.by_number.get(&response.number).cloned();
         match (update, topic) {
             (Update::Alive(heartbeat), _) => {
-                state_cache.record_catalog_revision(catalog_revision(&heartbeat, revision));
+                state_cache.record_catalog_revision(catalog_revision(&heartbeat, revision)?);
                 if let Some(time) = heartbeat.server_time {
                     state_cache.record_server_time(Timestamp(time));
                 }
@@ -312,11 +316,16 @@ impl Session<'_> {
     }
 }
 
-fn catalog_revision(heartbeat: &Heartbeat, as_of: Revision) -> CatalogRevision {
-    match heartbeat.catalog_revision {
-        Some(node) => CatalogRevision::Known { node: Revision(node), as_of },
-        None => CatalogRevision::Unsupported,
-    }
+/// Fails for the heartbeat of a datacenter that is too old, before the agent has subscribed to anything.
+pub(super) fn catalog_revision(heartbeat: &Heartbeat, as_of: Revision) -> Result<CatalogRevision, Status> {
+    let Some(node) = heartbeat.catalog_revision else {
+        return Err(Status::failed_precondition(format!(
+            "the datacenter is below feature level {}, which this agent needs; upgrade all servers, and then run \
+             `carrack upgrade finish`",
+            FeatureLevel::OLDEST
+        )));
+    };
+    Ok(CatalogRevision::Known { node: Revision(node), as_of })
 }
 
 /// Waits until the server has reached the revision that other servers have sent. A lagging server could send an

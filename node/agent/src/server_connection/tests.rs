@@ -1,4 +1,4 @@
-//! Tests of the check that a server has caught up before the agent follows it.
+//! Tests of the checks that a server must pass before the agent follows it.
 
 use std::time::Duration;
 
@@ -6,7 +6,10 @@ use carrack_proto::agent::{FollowResponse, follow_response::Update};
 use futures::{Stream, StreamExt, stream};
 use tokio::time::sleep;
 
-use super::{session::wait_until_caught_up, *};
+use super::{
+    session::{catalog_revision, wait_until_caught_up},
+    *,
+};
 
 /// A server that reports its revision every three seconds.
 fn heartbeats(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Status>> + Unpin {
@@ -42,4 +45,14 @@ async fn agent_waits_until_the_server_reaches_the_known_revision() {
         matches!(wait(&[4]).await, Err(StreamEnd::Failed(status)) if status.code() == Code::Unavailable),
         "the stream closed"
     );
+}
+
+#[test]
+fn a_datacenter_that_is_too_old_is_refused_with_the_remedy() {
+    let mut heartbeat = carrack_proto::agent::Heartbeat { server_time: None, catalog_revision: None };
+    let refusal = catalog_revision(&heartbeat, Revision(1)).unwrap_err();
+    assert!(refusal.message().contains("`carrack upgrade finish`"), "{refusal}");
+
+    heartbeat.catalog_revision = Some(0);
+    assert!(catalog_revision(&heartbeat, Revision(1)).is_ok(), "a node without instances has the revision zero");
 }

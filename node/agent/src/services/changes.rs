@@ -72,7 +72,7 @@ impl Services {
     /// Checks the permissions for a registration, and the targets of its checks.
     pub(super) async fn admit(&self, registrant: &Registrant, record: &Record) -> Result<(), ServiceError> {
         record.instances().try_for_each(|instance| registrant.authorize(instance))?;
-        self.require_catalog().await?;
+        self.require_first_connection().await?;
 
         let lookups: Vec<_> = record.checks().map(|check| self.prober.check_target(record.tenant(), check)).collect();
         try_join_all(lookups).await.map(drop)

@@ -29,7 +29,7 @@ use super::{
     record::{Record, UNASSIGNED_PORT},
     table::{Selector, Table},
 };
-use crate::{file_feed::read_token_file, state_cache::CatalogRevision};
+use crate::file_feed::read_token_file;
 
 /// Interval between attempts to register a valid definition, for example while its token does not exist yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -107,7 +107,7 @@ impl Services {
 
         // Only a server can check the tokens. The stored registrations stay in effect until then.
         tokio::select! {
-            _ = self.wait_for_catalog(|catalog| *catalog != CatalogRevision::Unknown) => {}
+            () = self.wait_for_heartbeat() => {}
             () = self.reload_requested.notified() => return,
         }
 

@@ -4,7 +4,7 @@ use std::{fmt::Display, io};
 
 use carrack_authority::{catalog::InvalidInstance, spiffe::Name, text::redacted::Redacted};
 
-use crate::catalog::{RegisterError, ReportError};
+use crate::catalog::RegisterError;
 
 /// A refused request. It has changed nothing.
 #[derive(Debug, thiserror::Error)]
@@ -31,9 +31,7 @@ pub enum ServiceError {
     IdInUse { field: &'static str, id: String },
     #[error(transparent)]
     Registry(#[from] RegisterError),
-    #[error(transparent)]
-    NoCatalog(ReportError),
-    #[error("the agent has not learned from a server whether the datacenter has a catalog; retry when it is connected")]
+    #[error("the agent has not connected to a server since it started; retry when it is connected")]
     NeverConnected,
     #[error("the agent is busy with other registrations; retry later")]
     Busy,

@@ -7,10 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use carrack_authority::{
-    catalog::CheckKind,
-    levels::{CATALOG, SERVICE_DEFINITIONS},
-};
+use carrack_authority::id::FeatureLevel;
 use carrack_base::file_worker;
 use carrack_ports::Files;
 use carrack_proto::stored::{self, DecodeError, EncodeError, Kind, Schema};
@@ -85,7 +82,7 @@ impl RegistrationFiles {
     }
 }
 
-/// The fields of a [`Record`] that feature level 5 lacks.
+/// The fields of a [`Record`] that a [`Kind::AgentRegistration`] lacks.
 #[derive(Serialize, Deserialize)]
 struct Extension {
     files: BTreeSet<String>,
@@ -93,17 +90,12 @@ struct Extension {
     options: BTreeMap<String, CheckOptions>,
 }
 
-/// Uses the format of feature level 5 where that loses nothing, so that an older agent can still read the file.
 pub(super) fn encode(record: &Record) -> Result<Vec<u8>, EncodeError> {
     let with_options = record.checks().filter(|check| check.options != CheckOptions::default());
     let options = BTreeMap::from_iter(with_options.map(|check| (check.id.clone(), check.options.clone())));
 
-    if record.files.is_empty() && options.is_empty() && record.checks().all(|check| check.kind() != CheckKind::Grpc) {
-        return stored::encode(Kind::AgentRegistration, Schema::for_level(CATALOG), record);
-    }
-
     let extension = Extension { files: record.files.clone(), options };
-    stored::encode(Kind::ExtendedRegistration, Schema::for_level(SERVICE_DEFINITIONS), &(record, extension))
+    stored::encode(Kind::ExtendedRegistration, Schema::for_level(FeatureLevel::OLDEST), &(record, extension))
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {

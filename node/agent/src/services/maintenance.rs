@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, io};
 
-use carrack_authority::{catalog::InstanceKey, levels::SERVICE_DEFINITIONS, spiffe::Name};
+use carrack_authority::{catalog::InstanceKey, id::FeatureLevel, spiffe::Name};
 use carrack_base::{log, log_limiter::LogLimiter};
 use carrack_proto::stored::{self, Kind, Schema};
 use tokio::time::{sleep, timeout};
@@ -148,7 +148,7 @@ impl Services {
     }
 
     async fn write_maintenance(&self, _writer: &Permit, maintenance: &Maintenance) -> io::Result<()> {
-        let bytes = stored::encode(Kind::AgentMaintenance, Schema::for_level(SERVICE_DEFINITIONS), maintenance);
+        let bytes = stored::encode(Kind::AgentMaintenance, Schema::for_level(FeatureLevel::OLDEST), maintenance);
         self.files.write_bytes(FILE_NAME.into(), Some(bytes.map_err(io::Error::other)?)).await
     }
 }

@@ -1,5 +1,5 @@
 //! The stored form of a registration. Fields are encoded by position, so a change needs a new schema version.
-//! The skipped fields are from feature level 6, and `files` stores them after the record.
+//! `files` stores the skipped fields after the record.
 //!
 //! These types do not implement `Debug`, because they contain a token and the credentials of HTTP checks.
 

@@ -139,7 +139,7 @@ pub struct CheckRequest {
     pub(super) failures_before_warning: u32,
     pub(super) failures_before_critical: u32,
     pub(super) output_max_size: usize,
-    /// Release 0.5.0 has accepted any value here. Only `true` and `false` have a meaning.
+    /// Any value is accepted, but only `true` and `false` have a meaning.
     pub(super) disable_redirects: Value,
     #[serde(rename = "GRPC", deserialize_with = "or_empty")]
     pub(super) grpc: Option<String>,

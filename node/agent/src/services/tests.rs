@@ -249,13 +249,13 @@ async fn a_full_disk_refuses_registrations_but_not_health_changes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn registering_needs_the_feature_level() {
+async fn registering_needs_a_first_connection() {
     let host = Arc::default();
     let services = restore(&host);
-    services.state_cache.record_catalog_revision(CatalogRevision::Unsupported);
+    services.state_cache.record_catalog_revision(CatalogRevision::Unknown);
 
     let error = register(&services, web(Value::Null)).await.unwrap_err();
-    assert!(error.contains("feature level 5"), "{error}");
+    assert!(error.contains("has not connected to a server"), "{error}");
     assert!(host.state().writes.is_empty());
 }
 

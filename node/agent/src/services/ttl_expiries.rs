@@ -1,7 +1,6 @@
 //! Stores when each TTL check expires, so that a check that expired while the agent was down is restored as critical.
 //!
-//! One file has the times of all checks, so frequent updates cost one write per interval. Agents below feature level 6
-//! ignore the file.
+//! One file has the times of all checks, so frequent updates cost one write per interval.
 
 use std::{collections::BTreeMap, io, time::Duration};
 

@@ -12,8 +12,6 @@ use super::StateCache;
 pub enum CatalogRevision {
     /// No server is connected.
     Unknown,
-    /// The server's release or the datacenter's feature level has no catalog.
-    Unsupported,
     Known {
         /// The revision at which this node's stored instances last changed, or zero if it has none.
         node: Revision,
@@ -43,7 +41,6 @@ impl StateCache {
 
         match revision {
             CatalogRevision::Unknown => self.topics.lock().catalog.reset_subscriptions(),
-            CatalogRevision::Unsupported => {}
             CatalogRevision::Known { .. } => self.topics.lock().catalog.retry_failed(),
         }
     }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use carrack_authority::{
     access::acl::token::secret_digest,
     catalog::{EndpointSelector, PublishedEndpoints, ResolvedQuery, may_discover, next_endpoints},
-    levels::CATALOG,
     spiffe::Name,
 };
 use tokio::sync::watch;
@@ -26,12 +25,6 @@ pub const CATALOG_TOPICS_MAX: usize = 16_384;
 /// The reason why the agent has no value for a watch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogWatchError {
-    #[error(
-        "service discovery needs feature level {level}; upgrade all servers, and then raise the level with \
-         `carrack upgrade finish`",
-        level = CATALOG.0
-    )]
-    Unsupported,
     #[error(
         "this agent already watches its limit of {CATALOG_TOPICS_MAX} services and prepared queries; move some \
          proxies or gateways to another host"
@@ -55,17 +48,8 @@ impl<V> CatalogWatch<V> {
     /// Returns the value as soon as the agent has one. Each later call waits for a change. Fails only while the agent
     /// has no value, and can be called again after a failure. This method is cancel safe.
     pub async fn next(&mut self) -> Result<V, CatalogWatchError> {
-        let mut revisions = self.state_cache.catalog_revision();
-
         loop {
-            let has_value = self.cached.borrow().is_received();
-            tokio::select! {
-                biased;
-                changed = self.cached.changed() => changed.expect("a watched topic is never removed"),
-                _ = revisions.wait_for(|revision| *revision == CatalogRevision::Unsupported), if !has_value => {
-                    return Err(CatalogWatchError::Unsupported);
-                }
-            }
+            self.cached.changed().await.expect("a watched topic is never removed");
 
             let cached = self.cached.borrow_and_update();
             if let CachedValue::Unavailable(reason) = &*cached {
@@ -157,7 +141,6 @@ impl StateCache {
     }
 
     pub(super) fn next_catalog_request(&self) -> Option<TopicRequest> {
-        // An older server fails the whole stream if it receives an unknown topic.
         if !matches!(*self.catalog_revision.borrow(), CatalogRevision::Known { .. }) {
             return None;
         }

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::not_yet_valid::slow_clock_message;
 
-/// How long a report can make certificates due. An older server reports its time only once per connection, so a later
-/// jump of its clock would otherwise make every new certificate due.
+/// How long a report can make certificates due. After a disconnection, an outdated report would otherwise make every
+/// new certificate due.
 const REPORT_TTL: Duration = Duration::from_secs(10);
 
 /// The time that a server last reported, and when the agent received it.

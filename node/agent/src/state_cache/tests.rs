@@ -244,7 +244,7 @@ pub(crate) fn bundle_update() -> BundleUpdate {
         federated_bundles: Default::default(),
         sequence: 1,
         revoked_keys: Default::default(),
-        expiry_cutoff: None,
+        expiry_cutoff: Timestamp::EPOCH,
     }
 }
 
@@ -310,7 +310,7 @@ async fn revocation_update_takes_effect_immediately() {
             &Topic::Revoked,
             carrack_proto::convert::agent::RevokedLeaves {
                 leaves: [(one, Timestamp::EPOCH)].into(),
-                expiry_cutoff: None,
+                expiry_cutoff: Timestamp::EPOCH,
             },
         );
     };

@@ -54,7 +54,7 @@ impl StateCache {
         let trusted = TrustedSigners {
             roots: bundle.roots().iter().map(|root| root.material.id).collect(),
             revoked_issuers: revoked_issuers.chain(bundle.update.revoked_keys.keys().copied()).collect(),
-            expiry_cutoff: bundle.update.expiry_cutoff.unwrap_or_default(),
+            expiry_cutoff: bundle.update.expiry_cutoff,
         };
         self.crls.update(revision, changed, &trusted);
     }

@@ -28,10 +28,7 @@ use carrack_authority::{
     cluster::agent::Agent,
     id::FeatureLevel,
     issuance::{HolderId, RELEASE_BATCH_MAX},
-    levels::{
-        POD_AGENTS,
-        readers::{Reader, level_from_wire},
-    },
+    levels::readers::{PeerTooOld, Reader},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::csr::{CsrLimits, VerifiedCsr},
 };
@@ -206,11 +203,28 @@ impl AgentsService {
     }
 }
 
-/// Returns the random id that the agent's process chose at startup. Returns 0 if the agent sends none, as older
-/// releases do.
+/// Returns the random id that the agent's process chose at startup. Returns 0 if the caller sends none.
 pub(super) fn agent_process_id(metadata: &MetadataMap) -> u64 {
     let hex = metadata.get(PROCESS_KEY).and_then(|value| value.to_str().ok());
     hex.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or_default()
+}
+
+/// Returns the highest feature level that the agent supports, or level 0 if it reports none.
+fn agent_level(metadata: &MetadataMap) -> FeatureLevel {
+    let reported = metadata.get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
+    FeatureLevel(reported.unwrap_or_default())
+}
+
+/// Refuses an agent that would misinterpret intentions or revocations. An agent requests leaves only from a server whose
+/// stream has delivered a trust bundle, so a refused one obtains none. It may still renew its own certificate, with
+/// which it reconnects after its upgrade.
+fn check_agent_level(agent: &Agent, level: FeatureLevel) -> Result<(), Status> {
+    if level >= FeatureLevel::OLDEST {
+        return Ok(());
+    }
+
+    // `PermissionDenied` would tell the agent that it was removed.
+    Err(Status::failed_precondition(PeerTooOld::agent(&agent.node, level).to_string()))
 }
 
 fn peer_address<T>(request: &Request<T>) -> Result<SocketAddr, Status> {
@@ -486,11 +500,10 @@ impl AgentsService {
         let pod = pod_of(&agent, &self.context)?;
         let pod_permit = self.pod_quotas.streams.try_acquire(pod.as_ref())?;
 
-        let reads = request.metadata().get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
-        let reads = level_from_wire(reads.unwrap_or_default());
-        // One agent with a lower level would block features for the whole datacenter.
-        let reads = if pod.is_some() { reads.max(POD_AGENTS) } else { reads };
-        self.record_level(&agent, reads).await;
+        // The level is recorded first, so that `carrack status` names a refused agent.
+        let level = agent_level(request.metadata());
+        self.record_level(&agent, level).await;
+        check_agent_level(&agent, level)?;
 
         let address = peer_address(&request)?;
         let key = agent.public_key;
@@ -502,7 +515,7 @@ impl AgentsService {
         // not supersede the clone's leaf.
         agents.wait_until_announced(&key).await;
 
-        let agent_stream = stream::AgentStream::new(self, (agent, presence), (pod, pod_permit), reads);
+        let agent_stream = stream::AgentStream::new(self, (agent, presence), (pod, pod_permit));
         let applied = self.context.replica.state();
         let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
 

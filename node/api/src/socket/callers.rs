@@ -319,10 +319,6 @@ impl Callers {
 fn map_login_status(status: Status) -> IdentityError {
     match status.code() {
         Code::PermissionDenied | Code::InvalidArgument => IdentityError::Denied(status.message().into()),
-        Code::Unimplemented => IdentityError::Unavailable(
-            "this agent's server runs an older release that does not support this kind of login; upgrade the server"
-                .into(),
-        ),
         _ => IdentityError::Unavailable(format!(
             "the server failed to log in the calling program: {}",
             failure_reason(&status)

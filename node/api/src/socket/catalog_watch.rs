@@ -174,7 +174,6 @@ fn binding_advice(rule: &str) -> String {
 fn to_status(error: CatalogWatchError) -> Status {
     let message = error.to_string();
     match error {
-        CatalogWatchError::Unsupported => Status::failed_precondition(message),
         CatalogWatchError::TooManyTopics => Status::resource_exhausted(message),
         CatalogWatchError::Unavailable(_) => Status::unavailable(message),
     }

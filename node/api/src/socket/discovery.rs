@@ -95,7 +95,7 @@ impl Discovery {
         let selector =
             selector_from_wire(request.get_ref()).map_err(|error| Status::invalid_argument(error.to_string()))?;
 
-        // An older server would fail the agent's whole stream, so only a prepared query's filter is accepted.
+        // Each filter is a topic that the server must evaluate, so only that of a prepared query is accepted.
         if !self.identities.api_state.state_cache.has_query_with(&selector) {
             return Err(Status::unavailable("no prepared query on this agent has the requested filter"));
         }

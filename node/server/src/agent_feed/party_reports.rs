@@ -16,7 +16,6 @@ use carrack_authority::{
     Command, State,
     cluster::agent::AGENTS_MAX,
     id::{KeyId, NodeId, Revision},
-    levels::{LOADED_TRUST, PARTY_DETAILS},
     revocation::crl::subscriber::SubscriberId,
     roots::party::{
         LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_MAX, PartyCommand, PartyConnection, PartyDisconnection, PartyId,
@@ -51,8 +50,8 @@ struct Received {
     /// The revision of this server's state when the report arrived.
     revision: Revision,
     stream: u64,
-    /// The party counts as disconnected from this time. `None` for an older agent, which repeats nothing.
-    expires_at: Option<Instant>,
+    /// The party counts as disconnected from this time.
+    expires_at: Instant,
     is_proposed: bool,
 }
 
@@ -66,16 +65,10 @@ pub struct PartyReports {
 
 /// Accepts the report of a program without an agent, or of this server.
 pub fn receive(context: &ServerContext, report: PartyReport, presented_issuers: BTreeSet<KeyId>) {
-    store(context, report, presented_issuers, NO_STREAM, Some(Instant::now() + REPORT_TIMEOUT));
+    store(context, report, presented_issuers, NO_STREAM);
 }
 
-fn store(
-    context: &ServerContext,
-    report: PartyReport,
-    presented_issuers: BTreeSet<KeyId>,
-    stream: u64,
-    expires_at: Option<Instant>,
-) {
+fn store(context: &ServerContext, report: PartyReport, presented_issuers: BTreeSet<KeyId>, stream: u64) {
     let state = &context.replica.state().state;
     let mut received = context.agent_feed.parties.received.lock();
 
@@ -88,17 +81,18 @@ fn store(
     let is_changed = received.get(&report.id).is_none_or(|previous| previous.report != report);
     let is_unrecorded = state.roots().is_new_party_report(context.identity.node, &report)
         || has_new_issuers(state, &report.id, &presented_issuers);
-    if state.cluster().supports(LOADED_TRUST) && (is_changed || is_unrecorded) {
+    if is_changed || is_unrecorded {
         context.agent_feed.parties.changed.notify_one();
     }
 
     let revision = Revision(state.index());
+    let expires_at = Instant::now() + REPORT_TIMEOUT;
     let latest = Received { report, presented_issuers, revision, stream, expires_at, is_proposed: false };
     received.insert(latest.report.id.clone(), latest);
 }
 
 fn has_new_issuers(state: &State, id: &PartyId, presented_issuers: &BTreeSet<KeyId>) -> bool {
-    state.cluster().supports(PARTY_DETAILS) && state.roots().parties().presented_issuers(id).ne(presented_issuers)
+    state.roots().parties().presented_issuers(id).ne(presented_issuers)
 }
 
 /// Moves a program's records to the ID under which it now reports. The caller has authorized that report.
@@ -127,22 +121,9 @@ impl AgentReporter {
     }
 
     pub fn report(&self, trust: LoadedTrust, presented_issuers: BTreeSet<KeyId>) {
-        self.store(trust, presented_issuers, Some(Instant::now() + REPORT_TIMEOUT));
-    }
-
-    /// Counts an older agent's receipt of the trust bundle at `revision` as loaded.
-    pub fn report_receipt(&self, revision: Revision) {
-        let state = &self.context.replica.state().state;
-
-        if revision >= state.revisions().bundle_revision() {
-            self.store(state.roots().current_trust(), BTreeSet::new(), None);
-        }
-    }
-
-    fn store(&self, trust: LoadedTrust, presented_issuers: BTreeSet<KeyId>, expires_at: Option<Instant>) {
         let report =
             PartyReport { id: self.id.clone(), trust: Arc::new(trust), expires_at: Timestamp::EPOCH, token: None };
-        store(&self.context, report, presented_issuers, self.stream, expires_at);
+        store(&self.context, report, presented_issuers, self.stream);
     }
 }
 
@@ -151,7 +132,7 @@ impl Drop for AgentReporter {
         let mut received = self.context.agent_feed.parties.received.lock();
 
         if let Some(latest) = received.get_mut(&self.id).filter(|latest| latest.stream == self.stream) {
-            latest.expires_at = Some(Instant::now());
+            latest.expires_at = Instant::now();
             self.context.agent_feed.parties.changed.notify_one();
         }
     }
@@ -208,7 +189,7 @@ struct NewReports {
 /// Returns the reports that would change the state, and marks all reports as proposed.
 fn take_reports(context: &ServerContext, state: &State) -> NewReports {
     let own = context.identity.node;
-    if !state.cluster().supports(LOADED_TRUST) || state.cluster().member(own).is_none() {
+    if state.cluster().member(own).is_none() {
         return NewReports::default();
     }
 
@@ -218,15 +199,10 @@ fn take_reports(context: &ServerContext, state: &State) -> NewReports {
     for latest in context.agent_feed.parties.received.lock().values_mut() {
         let recorded = state.roots().parties().find(&latest.report.id);
 
-        let is_due = match latest.expires_at {
-            // An older agent does not repeat its report, so its open stream must correct a wrong disconnection.
-            None => !latest.is_proposed || recorded.is_some_and(|party| party.disconnected_for(state.now()).is_some()),
-            Some(expires_at) if expires_at > now => !latest.is_proposed,
-            // The last report of a lost party counts, unless the party has reported elsewhere since.
-            Some(_) => {
-                !latest.is_proposed && recorded.is_none_or(|party| party.connection == PartyConnection::Connected(own))
-            }
-        };
+        // The last report of a lost party counts, unless the party has reported elsewhere since.
+        let is_current =
+            latest.expires_at > now || recorded.is_none_or(|party| party.connection == PartyConnection::Connected(own));
+        let is_due = is_current && !latest.is_proposed;
         latest.is_proposed = true;
 
         if is_due && state.roots().is_new_party_report(own, &latest.report) {
@@ -250,8 +226,7 @@ fn take_disconnections(context: &ServerContext, state: &State) -> Vec<PartyDisco
 
     let now = Instant::now();
     let mut received = context.agent_feed.parties.received.lock();
-    let lost: BTreeMap<_, _> =
-        received.extract_if(.., |_, latest| latest.expires_at.is_some_and(|expires_at| expires_at <= now)).collect();
+    let lost: BTreeMap<_, _> = received.extract_if(.., |_, latest| latest.expires_at <= now).collect();
 
     let disconnections = state.roots().parties().all().filter_map(|party| {
         let PartyConnection::Connected(server) = party.connection else { return None };

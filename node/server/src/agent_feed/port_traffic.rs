@@ -7,7 +7,6 @@ use carrack_authority::{
     Command, State,
     access::intention::Source,
     cluster::agent::ProvenPod,
-    levels::TRANSPARENT_PODS,
     spiffe::Name,
     transparent::{
         edge::{EdgeClient, PORT_EDGES_MAX, PORT_EDGES_PER_REPORT_MAX, PortEdge, PortObservation},
@@ -47,7 +46,7 @@ impl PortTraffic {
     pub fn add_report(&self, context: &ServerContext, agent: &Name, pod: &ProvenPod, report: PortReport) {
         let state = context.replica.state().state.clone();
         let holds_certificate = state.issuance().log().services_of_agent(agent).contains(&report.service);
-        if !holds_certificate || !is_object_name(&report.account) || !state.cluster().supports(TRANSPARENT_PODS) {
+        if !holds_certificate || !is_object_name(&report.account) {
             return;
         }
 

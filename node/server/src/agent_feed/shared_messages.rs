@@ -169,7 +169,7 @@ pub fn bundle(state: &State, settings: &Settings) -> Option<BundleUpdate> {
             .collect(),
         sequence: state.roots().bundle_sequence(),
         revoked_keys: state.rejected_keys(),
-        expiry_cutoff: Some(state.cluster().expiry_cutoff()),
+        expiry_cutoff: state.cluster().expiry_cutoff(),
     })
 }
 

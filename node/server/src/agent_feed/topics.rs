@@ -15,7 +15,7 @@ use carrack_authority::{
     State, WatchKey,
     access::acl::AccessorId,
     catalog::EndpointSelector,
-    id::{Digest, FeatureLevel, Revision},
+    id::{Digest, Revision},
     spiffe::Name,
     text::stable_text::PERMISSION_DENIED,
 };
@@ -57,8 +57,6 @@ pub enum Topic {
     Token(Digest),
     /// The intentions that apply to connections to this service.
     Destination(Name),
-    /// The intentions for connections to this service, for an agent of an older release with this feature level.
-    DestinationAt(Name, FeatureLevel),
     /// The revoked leaves.
     Revoked,
     /// The mTLS addresses of these instances, and their health.
@@ -246,7 +244,7 @@ impl Topics {
             Topic::Agent(key) => vec![WatchKey::Agent(*key)],
             Topic::Token(_) => accessor_of(&update)
                 .map_or_else(Vec::new, |accessor| vec![WatchKey::Token(accessor), WatchKey::Policies]),
-            Topic::Destination(name) | Topic::DestinationAt(name, _) => WatchKey::intentions_matching(name).to_vec(),
+            Topic::Destination(name) => WatchKey::intentions_matching(name).to_vec(),
             Topic::Revoked => vec![WatchKey::Revocations],
             Topic::Endpoints(selector) => vec![WatchKey::for_service(&selector.service)],
             Topic::Query(_) => vec![WatchKey::Queries, WatchKey::Datacenters, WatchKey::DatacenterOrder],
@@ -265,10 +263,6 @@ impl Topics {
             Topic::Destination(name) => {
                 let intentions = state.access().intentions().matching_destination(name);
                 Update::Intentions(intentions_to_wire(intentions.map(|intention| &**intention)))
-            }
-            Topic::DestinationAt(name, level) => {
-                let intentions = state.intentions_for_agent(name, *level);
-                Update::Intentions(intentions_to_wire(intentions.iter().map(|intention| &**intention)))
             }
             Topic::Revoked => {
                 Update::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))

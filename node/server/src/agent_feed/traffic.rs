@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State,
     access::traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation},
-    levels::FLOWS,
     time::Timestamp,
 };
 use carrack_base::log;
@@ -46,9 +45,6 @@ pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Recei
 async fn record(context: &ServerContext) {
     let state = context.replica.state().state.clone();
     let now = context.replica.cluster_time();
-    if !state.cluster().supports(FLOWS) {
-        return;
-    }
 
     let due = context.agent_feed.traffic.take(FLOWS_PER_REPORT_MAX, |flow| is_due(&state, flow, now));
     if due.is_empty() {

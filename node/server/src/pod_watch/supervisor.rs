@@ -6,11 +6,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{
-    State, WatchKey,
-    access::login::KUBERNETES,
-    levels::{POD_STATES, TRANSPARENT_PODS},
-};
+use carrack_authority::{State, WatchKey, access::login::KUBERNETES};
 use carrack_base::transparent::NAMESPACES_MAX;
 use carrack_integrations::auth::kubernetes::{
     settings::Settings,
@@ -28,7 +24,7 @@ use super::{
 };
 use crate::context::ServerContext;
 
-/// The interval at which the auth method, the feature level and the namespaces of the pod agents are read again.
+/// The interval at which the auth method and the namespaces of the pod agents are read again.
 /// The data for transparent pods changes at most this often.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait of a server that has no pod agents, and admits none.
@@ -122,8 +118,7 @@ async fn watch_cluster(context: &Arc<ServerContext>, settings: Settings) {
         }
 
         // Before it has caught up, a server could report outdated identities.
-        let is_supported = context.replica.state().state.cluster().supports(TRANSPARENT_PODS);
-        if inject.enrolls_by_label && is_supported && context.has_caught_up() {
+        if inject.enrolls_by_label && context.has_caught_up() {
             publisher.publish(context);
         }
 
@@ -133,10 +128,6 @@ async fn watch_cluster(context: &Arc<ServerContext>, settings: Settings) {
 
 /// Returns the namespaces to watch. Those with pod agents come first, in case there are too many.
 fn wanted_namespaces(context: &ServerContext, state: &State) -> Vec<String> {
-    if !state.cluster().supports(POD_STATES) {
-        return Vec::new();
-    }
-
     let inject = &context.settings.inject;
     let pods = state.cluster().pod_agents().map(|(_, pod)| pod).filter(|pod| pod.method == inject.auth_method);
     let with_agents = BTreeSet::from_iter(pods.map(|pod| &pod.namespace));

@@ -1,7 +1,7 @@
 //! The checks of instances that have the node's address.
 
 use super::*;
-use crate::catalog::LeaseState;
+use crate::catalog::{LeaseState, ReportError};
 
 /// Starts an agent whose node has the address 192.0.2.1, or the advertised one.
 fn start_with_address(host: &Arc<Host>, advertise_address: Option<IpAddr>) -> Arc<Services> {

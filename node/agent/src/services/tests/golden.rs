@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use carrack_authority::{
     catalog::{Definition, InstanceKind},
-    levels::SERVICE_DEFINITIONS,
+    id::FeatureLevel,
     spiffe::Name,
 };
 use carrack_client::catalog::ServiceProxy;
 use carrack_proto::stored::{self, Kind, Schema};
-use expect_test::expect_file;
 use uuid::Uuid;
 
 use crate::{
@@ -65,15 +64,10 @@ fn record() -> Record {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[test]
-fn a_registration_matches_its_golden_bytes() {
-    let bytes = files::encode(&record()).unwrap();
+fn a_registration_without_an_extension_is_read() {
+    let bytes = hex::decode(GOLDEN.lines().collect::<String>()).unwrap();
 
-    assert_eq!(hex(&bytes), GOLDEN.lines().collect::<String>());
     assert!(files::decode(&bytes).unwrap() == record());
 }
 
@@ -89,7 +83,7 @@ fn an_extended_registration_matches_its_golden_bytes() {
     record.service.checks = vec![CheckRecord { options, ..CheckRecord::new("g".into(), "d".into(), method) }];
 
     let bytes = files::encode(&record).unwrap();
-    expect_file!["../../../../../proto/tests/golden/v6/agent_registration.hex"].assert_eq(&(hex(&bytes) + "\n"));
+    assert_eq!(hex::encode(&bytes) + "\n", include_str!("../../../../../proto/tests/golden/v6/agent_registration.hex"));
     assert!(files::decode(&bytes).unwrap() == record);
 }
 
@@ -99,7 +93,7 @@ fn the_maintenance_file_matches_its_golden_bytes() {
     let entry = InstanceMaintenance { service: instance.service.clone(), reason: "r".into() };
     let maintenance = Maintenance { node: Some("n".into()), instances: [(instance.key(), entry)].into() };
 
-    let bytes = stored::encode(Kind::AgentMaintenance, Schema::for_level(SERVICE_DEFINITIONS), &maintenance).unwrap();
-    expect_file!["../../../../../proto/tests/golden/v6/agent_maintenance.hex"].assert_eq(&(hex(&bytes) + "\n"));
+    let bytes = stored::encode(Kind::AgentMaintenance, Schema::for_level(FeatureLevel::OLDEST), &maintenance).unwrap();
+    assert_eq!(hex::encode(&bytes) + "\n", include_str!("../../../../../proto/tests/golden/v6/agent_maintenance.hex"));
     assert_eq!(stored::decode::<Maintenance>(Kind::AgentMaintenance, &bytes).unwrap(), maintenance);
 }

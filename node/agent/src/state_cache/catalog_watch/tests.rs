@@ -1,4 +1,4 @@
-//! Tests of the catalog topics: the feature level gate, outages, retries and bounds.
+//! Tests of the catalog topics: outages, retries and bounds.
 
 use carrack_authority::catalog::QueryTarget;
 use carrack_authority::{
@@ -60,14 +60,10 @@ fn established_watch() -> (Arc<StateCache>, CatalogWatch<PublishedEndpoints>) {
 }
 
 #[tokio::test]
-async fn subscription_waits_for_a_server_with_a_catalog() {
+async fn subscription_waits_for_a_connection() {
     let cache = state_cache();
     let mut watch = cache.watch_endpoints(&web().into(), secret(1)).unwrap();
     assert_eq!(poll(&mut watch), None);
-    assert_eq!(requests(&cache), []);
-
-    cache.record_catalog_revision(CatalogRevision::Unsupported);
-    assert_eq!(poll(&mut watch), Some(Err(CatalogWatchError::Unsupported)));
     assert_eq!(requests(&cache), []);
 
     cache.record_catalog_revision(HEARTBEAT);

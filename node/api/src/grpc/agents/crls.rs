@@ -64,7 +64,7 @@ impl CrlCursor {
             FollowResponse { number: 0, revision: revision.0, update: Some(Update::CrlsComplete(Nothing {})) };
         let messages = updates.chain([complete.into()]).collect();
 
-        cursor.advance(revision, format);
+        cursor.advance(revision);
         messages
     }
 }

@@ -8,11 +8,9 @@ use std::{
 
 use carrack_authority::{
     access::acl::token::secret_digest,
-    catalog::CheckKind,
     catalog::{CheckOutputs, INSTANCES_PER_AGENT_MAX, is_usable_address},
     cluster::agent::Agent,
     id::{Digest, Revision},
-    levels::{CATALOG, GRPC_CHECKS},
 };
 use carrack_proto::{
     agent::{InstancePage, RefusedInstance, ReportHeader, ReportResult},
@@ -56,9 +54,6 @@ impl AgentsService {
         request: Request<Streaming<InstancePage>>,
     ) -> Result<Response<ReportResult>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
-        if !self.context.replica.state().state.cluster().supports(CATALOG) {
-            return Err(Status::failed_precondition(no_catalog_message()));
-        }
 
         let id = if pod_of(&agent, &self.context)?.is_some() { 0 } else { agent_process_id(request.metadata()) };
         let process = ReportingProcess { id, address: peer_address(&request)?.ip() };
@@ -96,23 +91,12 @@ impl AgentsService {
         agent: &Agent,
         pages: Streaming<InstancePage>,
     ) -> Result<(InstanceReport, Option<LongReportPermit<'_>>), Status> {
-        let (mut report, permit) = if pod_of(agent, &self.context)?.is_none() {
-            self.report_reader.read(agent.public_key, pages).await?
+        if pod_of(agent, &self.context)?.is_none() {
+            self.report_reader.read(agent.public_key, pages).await
         } else {
-            self.report_reader.read(agent.public_key, pages.map(|page| page.and_then(require_single_page))).await?
-        };
-
-        // Until the level is raised, the catalog has the kind that an older server would store.
-        if !self.context.replica.state().state.cluster().supports(GRPC_CHECKS) {
-            let checks = report.instances.values_mut().flat_map(|reported| &mut reported.instance.checks);
-            checks.filter(|check| check.kind == CheckKind::Grpc).for_each(|check| check.kind = CheckKind::Http);
+            self.report_reader.read(agent.public_key, pages.map(|page| page.and_then(require_single_page))).await
         }
-        Ok((report, permit))
     }
-}
-
-pub(super) fn no_catalog_message() -> String {
-    format!("the service catalog needs feature level {CATALOG}, which this datacenter has not reached")
 }
 
 /// Bounds the memory of the reports that are being read. A report with one page costs no more than any other request,

@@ -79,7 +79,7 @@ impl PermissionCheck<'_> {
     }
 
     /// Returns the subscription number of a token that may read the protected topic. Tries `hint` first, which is
-    /// the token that the agent named. Older agents name none.
+    /// the token that the agent named. Any other token of the agent may authorize the topic too.
     fn authorizing_token(
         &self,
         subscriptions: &Subscriptions,
@@ -88,7 +88,6 @@ impl PermissionCheck<'_> {
     ) -> Option<AuthorizingToken> {
         let hint = subscriptions.topic(hint).map(|topic| (hint, topic));
 
-        // Try the newest first: an older agent subscribes to the token just before the destination.
         let mut candidates = hint.into_iter().chain(subscriptions.newest_first());
         candidates.find_map(|(number, topic)| match topic {
             Topic::Token(secret) => self.may_read(secret, protected).then_some(number),

@@ -25,7 +25,7 @@ impl RevokedCursor {
         }
 
         let update = list.update_for(&self.cursor, format);
-        self.cursor.advance(list.revision(), format);
+        self.cursor.advance(list.revision());
         StreamMessage::from_shared(number, list.revision(), update)
     }
 }

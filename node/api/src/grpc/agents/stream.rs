@@ -8,8 +8,7 @@ use async_stream::stream;
 use carrack_authority::{
     access::acl::token::secret_digest,
     cluster::agent::{Agent, ProvenPod},
-    id::{Digest, FeatureLevel, Revision},
-    levels::{AGENT_SETTINGS, CATALOG, HEARTBEAT_TIME, LIST_DELTAS, LOADED_TRUST},
+    id::{Digest, Revision},
     spiffe::Name,
 };
 use carrack_base::log;
@@ -49,7 +48,6 @@ use uuid::Uuid;
 use super::{
     AgentsService, NOT_AN_AGENT,
     crls::CrlCursor,
-    instance_reports::no_catalog_message,
     large_updates::{EndpointTurn, LargeUpdates},
     pod_restrictions::PodQuotas,
     readable_topics::{PermissionCheck, ProtectedTopic, ReadableTopics},
@@ -78,8 +76,6 @@ pub(super) struct AgentStream {
     pod: Option<Arc<ProvenPod>>,
     pod_quotas: Arc<PodQuotas>,
     _pod_permit: Option<PodPermit>,
-    /// The highest feature level that the agent supports.
-    reads: FeatureLevel,
 }
 
 impl AgentStream {
@@ -87,7 +83,6 @@ impl AgentStream {
         service: &AgentsService,
         (agent, presence): (Arc<Agent>, AgentPresence),
         (pod, pod_permit): (Option<Arc<ProvenPod>>, Option<PodPermit>),
-        reads: FeatureLevel,
     ) -> Self {
         Self {
             context: service.context.clone(),
@@ -98,7 +93,6 @@ impl AgentStream {
             pod,
             pod_quotas: service.pod_quotas.clone(),
             _pod_permit: pod_permit,
-            reads,
         }
     }
 
@@ -106,11 +100,10 @@ impl AgentStream {
     fn heartbeat(&self) -> FollowResponse {
         let applied = self.context.replica.state();
         let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
-        let has_catalog = self.reads >= CATALOG && applied.state.cluster().supports(CATALOG);
 
         let heartbeat = Heartbeat {
-            server_time: (self.reads >= HEARTBEAT_TIME).then_some(time.0),
-            catalog_revision: has_catalog.then(|| applied.state.catalog().node_revision(&self.agent.node).0),
+            server_time: Some(time.0),
+            catalog_revision: Some(applied.state.catalog().node_revision(&self.agent.node).0),
         };
         FollowResponse { number: 0, revision: applied.state.index(), update: Some(UpdatePayload::Alive(heartbeat)) }
     }
@@ -127,7 +120,7 @@ impl AgentStream {
             let mut sent_settings = Settings::default();
             let mut crls = CrlCursor::default();
             let mut revoked = RevokedCursor::default();
-            let mut wants_deltas = false;
+            let mut list_format = ListFormat::Plain;
             let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
             let mut subscriptions = self.context.agent_feed.topics.register_stream();
             subscriptions.set_pod(self.pod.clone());
@@ -158,9 +151,6 @@ impl AgentStream {
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::HasBundle(revision)) })) => {
                             let newest = self.context.replica.state().state.revisions().bundle_revision();
                             self.presence.record_bundle(Revision(revision), newest);
-                            if self.reads < LOADED_TRUST {
-                                reporter.report_receipt(Revision(revision));
-                            }
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::LoadedTrust(trust)) })) => {
                             let Some((trust, issuers)) = loaded_trust_from_wire(&trust).zip(presented_issuers_from_wire(&trust)) else {
@@ -205,7 +195,7 @@ impl AgentStream {
                             shared_messages.mark_changed();
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::WantsDeltas(Nothing {})) })) => {
-                            wants_deltas = true;
+                            list_format = ListFormat::Deltas;
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Leave(number)) })) => {
                             bundle.unsubscribe(number);
@@ -241,7 +231,7 @@ impl AgentStream {
                     },
                     (number, value) = subscriptions.changed() => {
                         if let Some(list) = &value.list {
-                            let message = revoked.next(number, list, self.list_format(wants_deltas));
+                            let message = revoked.next(number, list, list_format);
                             // A blocked stream must not keep every form of an outdated list in memory.
                             drop(value);
                             self.large_updates.wait_for_turn(message.update_bytes()).await;
@@ -292,7 +282,7 @@ impl AgentStream {
                         if let Some(response) = bundle.next(&shared) {
                             yield Ok(response.into());
                         }
-                        for message in crls.next(&shared, self.list_format(wants_deltas)) {
+                        for message in crls.next(&shared, list_format) {
                             self.large_updates.wait_for_turn(message.update_bytes()).await;
                             yield Ok(message);
                         }
@@ -327,7 +317,7 @@ impl AgentStream {
     /// Returns the agent's settings if they differ from those that the stream has `sent`.
     fn next_settings(&self, shared: &SharedMessages, sent: &mut Settings) -> Option<FollowResponse> {
         let settings = select_for_agent(&shared.agent_settings, &self.agent.node, self.pod.as_deref());
-        if self.reads < AGENT_SETTINGS || settings == *sent {
+        if settings == *sent {
             return None;
         }
 
@@ -408,9 +398,6 @@ impl AgentStream {
                 let protected = ProtectedTopic::Intentions(name);
                 Ok(Some(self.subscribe_if_readable(subscriptions, readable, number, by, protected)))
             }
-            Some(subscribe::What::Endpoints(_) | subscribe::What::Query(_)) if !self.supports_catalog() => {
-                Ok(Some(self.unavailable(number, no_catalog_message())))
-            }
             Some(subscribe::What::Endpoints(name)) => {
                 let name = Name::parse_service("service", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -436,17 +423,6 @@ impl AgentStream {
         }
     }
 
-    /// Reads the feature level for each update, because it can rise while the stream is open.
-    fn list_format(&self, wants_deltas: bool) -> ListFormat {
-        let is_supported =
-            self.reads >= LIST_DELTAS && self.context.replica.state().state.cluster().supports(LIST_DELTAS);
-        if wants_deltas && is_supported { ListFormat::Deltas } else { ListFormat::Plain }
-    }
-
-    fn supports_catalog(&self) -> bool {
-        self.context.replica.state().state.cluster().supports(CATALOG)
-    }
-
     /// Subscribes to a topic if one of the agent's tokens may read it, and returns the first response.
     fn subscribe_if_readable(
         &self,
@@ -464,7 +440,7 @@ impl AgentStream {
         }
 
         let topic = match protected {
-            ProtectedTopic::Intentions(destination) => self.destination(destination),
+            ProtectedTopic::Intentions(destination) => Topic::Destination(destination),
             ProtectedTopic::Endpoints(selector) => Topic::Endpoints(selector),
         };
         let response = self.subscribe_to_topic(subscriptions, number, topic);
@@ -492,16 +468,6 @@ impl AgentStream {
             self.with_permissions(|permissions| readable.remove_unauthorized(changed, subscriptions, permissions));
         unauthorized.iter().for_each(|(number, _)| subscriptions.unsubscribe(*number));
         unauthorized.into_iter().map(|(number, protected)| self.current_response(number, protected.refusal())).collect()
-    }
-
-    /// Returns the topic for a destination's intentions. For an older agent, the topic omits the intentions that the
-    /// agent would misinterpret.
-    fn destination(&self, name: Name) -> Topic {
-        if self.reads < FeatureLevel::SUPPORTED {
-            Topic::DestinationAt(name, self.reads)
-        } else {
-            Topic::Destination(name)
-        }
     }
 
     /// Subscribes to a token. Returns `None` if the token must first be looked up at the leader.

@@ -5,10 +5,8 @@ use std::{net::SocketAddr, sync::Arc};
 
 use axum::{
     extract::{ConnectInfo, Request},
-    http::StatusCode,
     response::Response,
 };
-use carrack_agent::{catalog::ReportError, state_cache::CatalogRevision};
 
 use super::{AgentApiState, forwarded_request::send_for_client};
 use crate::http::{
@@ -22,11 +20,9 @@ use crate::http::{
         dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
         parameters::Parameters,
     },
-    routes::{ROUTES, is_vault_path},
+    routes::is_vault_path,
     vault::{read_token, refuse_wrapped_key},
 };
-
-const DISCOVERY_PREFIXES: [&str; 3] = ["/v1/catalog/", "/v1/health/", "/v1/query"];
 
 /// Maximum number of forwarded requests that do not block. They use the agent's main connection, which allows 256
 /// streams and also carries the certificate requests.
@@ -50,28 +46,9 @@ pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> 
     let body = body::read(body, &parts.headers, body::CONFIG_ENTRY_BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
 
-    let uri = parts.uri.clone();
     let request = ForwardableRequest::new(parts, body, source).to_server(&parameters)?;
     let server_response = send_for_client(&api_state.link, &api_state.state_cache, request, &parameters).await?;
-
-    let catalog = *api_state.state_cache.catalog_revision().borrow();
-    explain_missing_catalog(response(server_response), uri.path(), catalog)
-}
-
-/// Replaces an older server's claim that carrack does not offer a discovery route with the advice to upgrade.
-fn explain_missing_catalog(response: Response, path: &str, catalog: CatalogRevision) -> Result<Response, HttpError> {
-    let is_refused = response.status() == StatusCode::NOT_IMPLEMENTED;
-    if is_refused && catalog == CatalogRevision::Unsupported && is_discovery_route(path) {
-        return Err(HttpError::NotOffered(ReportError::Unsupported.to_string()));
-    }
-    Ok(response)
-}
-
-fn is_discovery_route(path: &str) -> bool {
-    let is_match = |route: &str| route.split_once('{').map_or(path == route, |(prefix, _)| path.starts_with(prefix));
-    let is_discovery = |route: &str| DISCOVERY_PREFIXES.iter().any(|prefix| route.starts_with(prefix));
-
-    ROUTES.iter().any(|route| is_discovery(route.path) && is_match(route.path))
+    Ok(response(server_response))
 }
 
 fn check_request_head(api_state: &AgentApiState, request: &Request) -> Result<Parameters, HttpError> {
@@ -90,24 +67,4 @@ fn check_request_head(api_state: &AgentApiState, request: &Request) -> Result<Pa
         refuse_unknown_host(request.uri(), request.headers(), api_state.identity.node.as_str(), &api_state.http_names)?;
     }
     Ok(parameters)
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::response::IntoResponse;
-
-    use super::*;
-
-    #[test]
-    fn an_upgrade_is_advised_only_for_the_routes_that_it_adds() {
-        for (path, catalog, is_advised) in [
-            ("/v1/health/service/web", CatalogRevision::Unsupported, true),
-            ("/v1/health/service/web", CatalogRevision::Unknown, false),
-            ("/v1/catalog/register", CatalogRevision::Unsupported, false),
-            ("/v1/acl/tokens", CatalogRevision::Unsupported, false),
-        ] {
-            let result = explain_missing_catalog(StatusCode::NOT_IMPLEMENTED.into_response(), path, catalog);
-            assert_eq!(result.is_err(), is_advised, "{path}");
-        }
-    }
 }

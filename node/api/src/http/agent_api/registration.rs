@@ -151,7 +151,6 @@ pub(super) fn map_service_error(error: ServiceError) -> HttpError {
         ServiceError::UnknownInstance(_) | ServiceError::UnknownCheck(_) => HttpError::NotFound(message),
         ServiceError::HeldBySocket(_)
         | ServiceError::IdInUse { .. }
-        | ServiceError::NoCatalog(_)
         | ServiceError::Registry(RegisterError::IdInUse(_)) => HttpError::Conflict(message),
         ServiceError::NeverConnected
         | ServiceError::Busy

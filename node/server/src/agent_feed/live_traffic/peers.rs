@@ -11,7 +11,6 @@ use carrack_proto::{
 };
 use futures::future::join_all;
 use tokio::time::timeout;
-use tonic::Code;
 
 use super::proxy_reports;
 use crate::{cluster::peer_calls::PeerCallError, context::ServerContext, status::reports::exchange::channel_to};
@@ -67,11 +66,8 @@ async fn read_from_peer(context: &ServerContext, member: &Member, query: Query) 
         let channel = channel_to(context, member).await.map_err(PeerCallError::Connect)?;
         let mut client = PeerTrafficClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
 
-        match client.read(PeerQuery { node_id: context.identity.node.0, query: Some(query) }).await {
-            Ok(response) => Ok(response.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => Err(PeerCallError::Unsupported),
-            Err(status) => Err(PeerCallError::Request(status)),
-        }
+        let response = client.read(PeerQuery { node_id: context.identity.node.0, query: Some(query) }).await;
+        response.map(tonic::Response::into_inner).map_err(PeerCallError::Request)
     };
     timeout(PEER_TIMEOUT, read).await.map_err(|_| PeerCallError::Timeout)?
 }

@@ -70,7 +70,7 @@ impl Fixture {
     fn publish(&mut self, record: &CrlRecord) -> ListUpdate {
         self.shared = share_crls([record].into_iter(), &self.shared);
         let encoded = self.shared[&record.crl.signer].update_for(&self.cursor, ListFormat::Deltas);
-        self.cursor.advance(record.modified, ListFormat::Deltas);
+        self.cursor.advance(record.modified);
 
         let Some(Update::List(update)) = FollowResponse::decode(encoded).unwrap().update else { panic!("not a list") };
         update
@@ -115,7 +115,7 @@ fn an_agent_drops_the_base_of_a_crl_that_can_no_longer_change() {
     without_root.set_bundle(&BundleUpdate { roots: Vec::new(), ..fixture.bundle.clone() });
     assert_eq!(without_root.receive(&update).unwrap_err(), ListError::MissingBase);
 
-    let after_expiry = BundleUpdate { expiry_cutoff: Some(Timestamp(u64::MAX)), ..fixture.bundle };
+    let after_expiry = BundleUpdate { expiry_cutoff: Timestamp(u64::MAX), ..fixture.bundle };
     fixture.receiver.set_bundle(&after_expiry);
     assert!(fixture.receiver.clone().receive(&update).is_ok(), "a last delta can follow the bundle");
 
