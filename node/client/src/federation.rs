@@ -61,6 +61,8 @@ pub struct DatacenterEntry {
     pub issuers_until: Option<String>,
     /// In the primary, the datacenter's feature level, once it has reported one.
     pub feature_level: Option<u32>,
+    /// Always `null`, because a secondary replicates either every record or none.
+    pub withheld: Option<WithheldCounts>,
     /// Whether an operator has forbidden the datacenter's promotion.
     #[serde(default)]
     pub no_promotion: bool,

@@ -269,8 +269,9 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
 /// Returns the operator's options while another datacenter has not removed its compromised server.
 pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
     format!(
-        "{datacenter} removes the server as soon as it receives the revocation. If {datacenter} is unreachable, has no \
-         other server or cannot be trusted, run `carrack ca revoke --datacenter {datacenter}`"
+        "{datacenter} removes the server as soon as it receives the revocation. If its replication fails, run `carrack \
+         ca revoke --server {node}` there. If {datacenter} is unreachable, has no other server or cannot be \
+         trusted, run `carrack ca revoke --datacenter {datacenter}`"
     )
 }
 
