@@ -13,7 +13,6 @@ use crate::{
     },
     federation::Change,
     id::{RequestId, Revision},
-    levels::{AUDIT, AUDIT_ACTORS, TOKEN_CREATORS},
     recovery::promotion::PromotionLimit,
     revocation::crl::CrlCommand,
     roots::party::PartyCommand,
@@ -76,22 +75,6 @@ pub struct TokenActor {
     pub is_operator: bool,
 }
 
-impl Origin {
-    /// Returns the origin as a Raft entry can carry it in `state`, or `None` if entries cannot carry one yet.
-    pub fn for_entry(&self, state: &State) -> Option<Self> {
-        let actor = match self.actor.clone() {
-            Actor::ResolvedToken(TokenActor { accessor, description, login, .. })
-                if !state.cluster().supports(AUDIT_ACTORS) =>
-            {
-                Actor::Token { accessor, description, login }
-            }
-            Actor::PersonLogin(login, _) if !state.cluster().supports(TOKEN_CREATORS) => Actor::Login(login),
-            actor => actor,
-        };
-        state.cluster().supports(AUDIT).then(|| Self { actor, ..self.clone() })
-    }
-}
-
 /// The identity that an auth method has verified.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LoginIdentity {
@@ -120,7 +103,7 @@ impl Command {
     pub const fn audit_action(&self) -> Option<&'static str> {
         Some(match self {
             Self::Bootstrap(_) | Self::BootstrapSecondary { .. } => "cluster.bootstrap",
-            Self::RaiseFeatureLevel { .. } => "cluster.upgrade",
+            Self::RaiseFeatureLevel { .. } | Self::ForceFeatureLevel => "cluster.upgrade",
             Self::SetTimeBack { .. } => "clock.set-back",
             Self::SetHalt { .. } => "issuance.halt",
             Self::SetRecoveryRecipients { .. } => "recovery-key.write",

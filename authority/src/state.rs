@@ -18,7 +18,7 @@ mod one_time_tokens;
 mod queries;
 mod records;
 mod recovery;
-mod replay;
+pub(crate) mod replay;
 mod replicated_records;
 mod revisions;
 mod revocation;

@@ -10,6 +10,7 @@ mod invariants;
 mod layers;
 mod links;
 mod names;
+mod old_levels;
 mod readers;
 mod scan;
 mod stored;
@@ -104,7 +105,7 @@ fn no_file_contains_a_machine_specific_path() {
 
 #[test]
 fn docs_have_no_broken_links_or_unlinked_pages() {
-    let is_page = |path: &str| path == "README.md" || path.starts_with("docs/") && path.ends_with(".md");
+    let is_page = |path: &str| path.ends_with(".md") && (path.starts_with("docs/") || !path.contains('/'));
     let pages: Vec<_> = files::texts().into_iter().filter(|(path, _)| is_page(path)).collect();
     assert_no_violations(&links::violations(&pages, &files::paths()));
 }
@@ -185,6 +186,14 @@ fn code_in_the_wrong_layer_is_reported() {
 fn files_are_read_only_through_the_bounded_reader() {
     let sources = files::rust_sources();
     assert_no_violations(&sources.iter().flat_map(|(path, text)| readers::violations(path, text)).collect::<Vec<_>>());
+}
+
+#[test]
+fn only_the_state_machine_names_old_feature_levels() {
+    let sources = files::rust_sources();
+    assert_no_violations(
+        &sources.iter().flat_map(|(path, text)| old_levels::violations(path, text)).collect::<Vec<_>>(),
+    );
 }
 
 #[test]

@@ -8,8 +8,6 @@ use super::scan::{Token, tokens};
 
 /// One line for each released type and feature level: `enum` or `struct`, the name, and the variants or field types.
 pub(crate) const RELEASED: &str = include_str!("stored.txt");
-/// Enums whose variants get their feature levels from exhaustive matches, which the compiler checks.
-const MATCHED: [&str; 2] = ["Command", "StateRecord"];
 
 /// Maps `enum Name` or `struct Name` to the type's variants or field types.
 pub(crate) type Shapes = BTreeMap<String, Vec<String>>;
@@ -166,11 +164,10 @@ fn violations_of(line: &str, current: &Shapes, levels: &str) -> Vec<String> {
     };
 
     let later = found[released.len()..].iter().map(|variant| variant.split('(').next().unwrap_or_default());
-    let unknown =
-        later.filter(|later| !MATCHED.contains(&name) && !levels.contains(&format!("(\"{name}\", \"{later}\"")));
+    let unknown = later.filter(|later| !levels.contains(&format!("(\"{name}\", \"{later}\"")));
     let unknown = unknown.map(|later| {
         format!(
-            "the stored {type_name} has a new variant {later} without a feature level: add it to \
+            "the stored {type_name} has a new variant {later} without a feature level: add it to `NEW_VARIANTS` in \
              authority/src/levels.rs"
         )
     });

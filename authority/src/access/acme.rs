@@ -13,10 +13,9 @@ pub use self::store::Acme;
 pub(crate) use self::store::{Owner, Resource};
 use crate::{
     access::acl::{AccessorId, Token},
-    id::{Digest, FeatureLevel, Revision, Serial},
+    id::{Digest, Revision, Serial},
     issuance::{Grant, Issuance},
     key::{Der, KeyKind},
-    levels::ACME_EXTENSIONS,
     revocation::REVOCATIONS_MAX,
     roots::root::SealedKey,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, service_name},
@@ -251,19 +250,20 @@ pub enum AcmeRecord {
 impl Issuance {
     /// Returns the credential and the service of a leaf that was issued through ACME. The credential may be deleted.
     pub fn acme_owner(&self) -> Option<(AccessorId, &Name)> {
-        self.acme_owner_at(FeatureLevel::SUPPORTED)
+        self.token_and_service().filter(|_| is_acme_slot(&self.holder.slot))
     }
 
-    /// Like [`Self::acme_owner`], for the state machine. At feature level 4, it checks only the slot's prefix.
-    pub(crate) fn acme_owner_at(&self, level: FeatureLevel) -> Option<(AccessorId, &Name)> {
-        let slot = &self.holder.slot;
-        let is_acme = if level >= ACME_EXTENSIONS { is_acme_slot(slot) } else { slot.starts_with(SLOT_PREFIX) };
+    /// Like [`Self::acme_owner`], but checks only the slot's prefix. The state machine needs it to replay old entries.
+    pub(crate) fn acme_owner_by_prefix(&self) -> Option<(AccessorId, &Name)> {
+        self.token_and_service().filter(|_| self.holder.slot.starts_with(SLOT_PREFIX))
+    }
 
+    fn token_and_service(&self) -> Option<(AccessorId, &Name)> {
         match (&*self.grant, &*self.identity) {
             (
                 Grant::Token(credential),
                 Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }),
-            ) => is_acme.then_some((*credential, service)),
+            ) => Some((*credential, service)),
             _ => None,
         }
     }

@@ -11,7 +11,6 @@ use uuid::Uuid;
 use crate::{
     access::acl::{PolicyId, RoleId, Token},
     id::{KeyId, Revision},
-    levels::FORMER_PRIMARY_LOGINS,
     spiffe::{Name, service_name},
     state::ClusterState,
 };
@@ -81,7 +80,7 @@ impl AuthMethod {
     /// A former primary keeps its auth methods for global tokens, but those tokens now belong to the new primary. If
     /// it extended its replica of one, the replica would outlive the original, and no datacenter could delete it.
     pub fn owns_token(&self, cluster: &ClusterState, token: &Token) -> bool {
-        if self.is_global && cluster.primary().is_some() && cluster.supports(FORMER_PRIMARY_LOGINS) {
+        if self.is_global && cluster.disowns_global_logins() {
             return false;
         }
 

@@ -11,38 +11,37 @@ use serde::{
     },
 };
 
-use super::{EXTENDED_NAMES, FIRST, LATER_VARIANTS, NAMESPACES};
-use crate::{id::FeatureLevel, x509::leaf_name::LeafName};
+use super::{NEW_VARIANTS, VariantLevels};
+use crate::{
+    id::FeatureLevel,
+    state::replay::{RELEASED_VARIANTS, level_of_text},
+};
 
-/// Returns the highest feature level that any enum variant nested in `value` needs.
-pub(super) fn level<T: Serialize + ?Sized>(value: &T) -> FeatureLevel {
-    level_among(LATER_VARIANTS, value)
+/// Returns the highest feature level that any part of `value` needs, or `None` if every level has all of its parts.
+pub(crate) fn level<T: Serialize + ?Sized>(value: &T) -> Option<FeatureLevel> {
+    level_among(&[RELEASED_VARIANTS, NEW_VARIANTS], value)
 }
 
-/// Returns the highest feature level that any enum variant nested in `value` needs. `later` lists the newer variants
-/// with their levels.
-pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLevel)], value: &T) -> FeatureLevel {
-    if later.is_empty() {
-        return FIRST;
-    }
-
-    let mut scanner = LevelScanner { later, level: FIRST, newtype: None };
+/// Like [`level`], with the tables that list the levels of the enum variants.
+pub(super) fn level_among<T: Serialize + ?Sized>(tables: &[VariantLevels], value: &T) -> Option<FeatureLevel> {
+    let mut scanner = LevelScanner { tables, level: None, newtype: None };
     // Ignore errors: a value that cannot be serialized is rejected when it is written.
     drop(value.serialize(&mut scanner));
     scanner.level
 }
 
 struct LevelScanner<'a> {
-    later: &'a [(&'a str, &'a str, FeatureLevel)],
-    level: FeatureLevel,
+    tables: &'a [VariantLevels],
+    level: Option<FeatureLevel>,
     /// The name of the newtype that wraps the next string.
     newtype: Option<&'static str>,
 }
 
 impl LevelScanner<'_> {
     fn visit_variant(&mut self, name: &str, variant: &str) {
-        let found = self.later.iter().find(|(later_name, later, _)| *later == variant && *later_name == name);
-        self.level = found.map_or(self.level, |(_, _, level)| self.level.max(*level));
+        let mut rows = self.tables.iter().copied().flatten();
+        let found = rows.find(|(listed_name, listed, _)| *listed == variant && *listed_name == name);
+        self.level = self.level.max(found.map(|(_, _, level)| *level));
     }
 }
 
@@ -89,12 +88,7 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     }
 
     fn serialize_str(self, text: &str) -> ScanResult {
-        let level = match self.newtype {
-            Some("Name") if text.contains('/') => NAMESPACES,
-            Some("LeafName") if LeafName::is_extended(text) => EXTENDED_NAMES,
-            _ => FIRST,
-        };
-
+        let level = self.newtype.and_then(|newtype| level_of_text(newtype, text));
         self.level = self.level.max(level);
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::Serialize;
 
 use super::{nested::level_among, *};
-use crate::State;
+use crate::{Rejection, State};
 
 #[derive(Serialize)]
 enum Shape {
@@ -31,26 +31,26 @@ const VARIANT_LEVELS: &[(&str, &str, FeatureLevel)] = &[
     ("Other", "Old", FeatureLevel(9)),
 ];
 
-fn required_level(list: Shape, map: Shape, pair: Shape) -> u32 {
+fn required_level(list: Shape, map: Shape, pair: Shape) -> Option<u32> {
     let container =
         Container { list: vec![None, Some(Arc::new(list))], map: BTreeMap::from([(1, map)]), pair: (0, pair) };
-    level_among(VARIANT_LEVELS, &container).0
+    level_among(&[VARIANT_LEVELS], &container).map(|level| level.0)
 }
 
 #[test]
 fn newest_variant_at_any_depth_determines_the_level() {
     let old = || Shape::Old;
-    assert_eq!(required_level(old(), old(), old()), 1);
-    assert_eq!(required_level(Shape::New, old(), old()), 2);
-    assert_eq!(required_level(old(), Shape::NewWith(0), Shape::New), 3);
-    assert_eq!(required_level(old(), Shape::New, Shape::NewOf { side: 0 }), 4);
-    assert_eq!(required_level(old(), Shape::Both(0, vec![Shape::New]), old()), 5);
+    assert_eq!(required_level(old(), old(), old()), None);
+    assert_eq!(required_level(Shape::New, old(), old()), Some(2));
+    assert_eq!(required_level(old(), Shape::NewWith(0), Shape::New), Some(3));
+    assert_eq!(required_level(old(), Shape::New, Shape::NewOf { side: 0 }), Some(4));
+    assert_eq!(required_level(old(), Shape::Both(0, vec![Shape::New]), old()), Some(5));
 }
 
 #[test]
 fn level_too_low_error_explains_how_to_upgrade() {
     let state = State::default();
-    assert_eq!(state.cluster().require(FIRST), Ok(()));
+    assert_eq!(state.cluster().require(FeatureLevel(1)), Ok(()));
 
     let error = state.cluster().require(FeatureLevel(7)).unwrap_err();
     assert_eq!(
@@ -60,7 +60,7 @@ fn level_too_low_error_explains_how_to_upgrade() {
 
     let name = |text: &str| crate::spiffe::Name::parse("name", text).unwrap();
     let needs = FeatureLevel(7);
-    let level = FIRST;
+    let level = FeatureLevel(1);
     let older = vec![name("b"), name("c")];
     assert!(
         Rejection::LevelTooLow { needs, level, older }

@@ -320,11 +320,7 @@ impl fmt::Display for CrlGap {
                 "certificates that Consul issued may be in use, and have no CRL; run `carrack import finish` and wait \
                  until they expire",
             ),
-            Self::NoReport(name) => write!(
-                f,
-                "datacenter {name} has not reported its CRLs; it must be reachable and use feature level 4 (`carrack \
-                 upgrade finish`)"
-            ),
+            Self::NoReport(name) => write!(f, "datacenter {name} has not reported its CRLs; it must be reachable"),
             Self::Unconfirmed(name) => write!(
                 f,
                 "datacenter {name} has not confirmed that its new issuers wait for this datacenter's subscribers; see \

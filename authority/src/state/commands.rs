@@ -44,10 +44,10 @@ use crate::{
     cluster::join_secret::Retirement,
     command::Command,
     id::NodeId,
-    levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection},
     recovery::command::RecoveryCommand,
     revocation::exposure::{Dismissal, RemovalDecision},
+    state::replay::NAMESPACE_LIMITS,
     x509::leaf_name::{LeafName, leaf_names},
 };
 
@@ -72,7 +72,10 @@ impl State {
         if self.cluster.identity().is_none() {
             return Err(Rejection::NotBootstrapped);
         }
-        self.cluster.check_level(command)?;
+        // No older release can replay a log that has a forced entry, so the level must show that in every case.
+        if !matches!(command, Command::ForceFeatureLevel) {
+            self.cluster.check_level(command)?;
+        }
         if self.cluster.supports(NAMESPACE_LIMITS) {
             self.check_share(command)?;
             self.access.check_default_roles(command)?;
@@ -81,6 +84,7 @@ impl State {
         match command {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
             Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),
+            Command::ForceFeatureLevel => Ok(self.force_feature_level(change)),
             Command::SetHalt { halted } => Ok(self.cluster.set_halt(change, *halted)),
             Command::SetCaConfig { expected, config, rotation_period, rotation } => {
                 self.set_ca_config(change, *expected, config, *rotation_period, rotation.as_deref())

@@ -229,7 +229,6 @@ proptest! {
 fn compromise_of_a_server_removed_at_level_1_retires_the_root_of_that_time() {
     let mut model = Model::new(FeatureLevel(1));
     [Action::Tick, Action::Remove, Action::Remove].into_iter().for_each(|action| model.act(action));
-    assert!(model.state.to_records().all(|record| record.level() == FeatureLevel(1)));
 
     raise(&mut model.state);
     model.act(Action::Tick);

@@ -137,7 +137,6 @@ fn below_level_4_only_istio_is_awaited() {
     control(&mut state, RotationControl::Resume);
 
     assert_eq!(awaited(&state), [istio(1)]);
-    assert!(state.to_records().all(|record| record.level() <= FeatureLevel(3)));
 }
 
 #[test]

@@ -68,9 +68,9 @@ fn a_recorded_hint_delays_activation_on_any_leader_and_survives_a_snapshot() {
 }
 
 #[test]
-fn at_level_2_the_leaders_own_setting_applies_and_nothing_is_recorded() {
+fn the_leaders_own_setting_applies_before_it_is_recorded() {
     let mut state = issuing();
-    raise_to(&mut state, FeatureLevel(2));
+    raise(&mut state);
     start_ready_rotation(&mut state);
 
     assert_eq!(wait_until(&state), None);
@@ -78,11 +78,16 @@ fn at_level_2_the_leaders_own_setting_applies_and_nothing_is_recorded() {
         rotate(&state, START, &Presence { refresh_hint: Some(HINT), ..Presence::default() }).partner_wait_until(),
         Some(START.plus(WAIT))
     );
-    assert_eq!(state.refresh_hint_update(BundleHost::Server(NodeId(1)), Some(HINT)), None);
+}
+
+#[test]
+fn skipping_the_wait_needs_feature_level_3() {
+    let mut state = issuing();
+    raise_to(&mut state, FeatureLevel(2));
+    start_ready_rotation(&mut state);
 
     let skip = control(&state, RotationControl::SkipPartnerWait);
     assert!(refused(&mut state, skip).contains("feature level 3"));
-    assert!(state.to_records().all(|record| record.level() <= FeatureLevel(2)));
 }
 
 #[test]

@@ -61,7 +61,7 @@ use carrack_authority::{
 use carrack_proto::stored::Kind;
 use uuid::Uuid;
 
-use self::golden::{check, check_levels};
+use self::golden::{check, check_levels, check_records};
 
 fn names<T: Debug>(values: &[T]) -> BTreeSet<String> {
     let name = |value: &T| format!("{value:?}").chars().take_while(|letter| letter.is_alphanumeric()).collect();
@@ -270,6 +270,7 @@ fn commands() -> Vec<Command> {
     let mut commands = vec![
         Command::Bootstrap(Box::new(bootstrap())),
         Command::RaiseFeatureLevel { expected: FeatureLevel(61), level: FeatureLevel(62) },
+        Command::ForceFeatureLevel,
         Command::CreateJoinToken(join_token()),
         Command::AdmitServer(Box::new(admit())),
         Command::AnnounceServer { node, addresses: addresses(), supports: FeatureLevel(63) },
@@ -616,7 +617,7 @@ fn entry_matches_its_golden_bytes() {
 
 #[test]
 fn records_match_the_golden_bytes_of_their_level() {
-    check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
+    check_records("records", records());
     assert_eq!(names(&records()).len(), 118, "a new kind of record needs its golden bytes");
 }
 

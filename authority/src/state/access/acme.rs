@@ -13,10 +13,12 @@ use crate::{
     },
     id::{Digest, Revision, Serial},
     issuance::{Grant, service_names::NAMES_MAX},
-    levels::ACME,
     outcome::{Rejection, WatchKey},
     roots::root::SealedKey,
-    state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check, cluster::recipients::check_sealed_key},
+    state::{
+        ApplyContext, ClusterState, IssuanceState, RevocationState, check, cluster::recipients::check_sealed_key,
+        replay::ACME,
+    },
     time::Timestamp,
     x509::facts::CERTIFICATE_BYTES_MAX,
 };

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use super::AccessState;
 use crate::{
     access::acl::{NodeIdentity, PolicyId, Role, ServiceIdentity, Token, resolve::Authorizer},
-    levels::{NAMESPACE_LIMITS, PERMISSIONS},
-    state::ClusterState,
+    state::{
+        ClusterState,
+        replay::{NAMESPACE_LIMITS, PERMISSIONS},
+    },
 };
 
 impl AccessState {

@@ -12,10 +12,12 @@ use crate::{
     federation::Table,
     id::Revision,
     issuance::Grant,
-    levels::{LOGIN_ATTRIBUTES, LOGINS, OIDC_SIGN_IN},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, Revisions, RootsState, check},
+    state::{
+        ApplyContext, ClusterState, Revisions, RootsState, check,
+        replay::{LOGIN_ATTRIBUTES, LOGINS, OIDC_SIGN_IN},
+    },
     time::Timestamp,
 };
 

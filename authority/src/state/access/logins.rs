@@ -15,10 +15,12 @@ use crate::{
         },
     },
     id::Revision,
-    levels::{FORMER_PRIMARY_LOGINS, LOGINS},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, FederationState, check},
+    state::{
+        ApplyContext, ClusterState, FederationState, check,
+        replay::{FORMER_PRIMARY_LOGINS, LOGINS},
+    },
     time::Timestamp,
 };
 

@@ -12,10 +12,9 @@ use crate::{
         intention::{IntentionKey, Party},
     },
     command::Command,
-    levels::NAMESPACE_CLEANUP,
     outcome::{Rejection, WatchKey},
     spiffe::{DEFAULT_NAMESPACE, Name},
-    state::{ApplyContext, ClusterState, FederationState, RootsState, check},
+    state::{ApplyContext, ClusterState, FederationState, RootsState, check, replay::NAMESPACE_CLEANUP},
     time::Timestamp,
 };
 

@@ -14,9 +14,8 @@ use crate::{
     },
     federation::Table,
     id::Revision,
-    levels::READ_ONLY_POLICY,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, ClusterState, check},
+    state::{ApplyContext, ClusterState, check, replay::READ_ONLY_POLICY},
 };
 
 impl AccessState {

@@ -15,10 +15,12 @@ use crate::{
     },
     federation::Page,
     id::{Digest, Revision},
-    levels::{LOGINS, PRIMARY_HISTORY, ROLES},
     outcome::{Rejection, WatchKey},
     revocation::tombstone::{Lineage, Tombstone, Tombstones},
-    state::{ApplyContext, ClusterState, check},
+    state::{
+        ApplyContext, ClusterState, check,
+        replay::{LOGINS, PRIMARY_HISTORY, ROLES},
+    },
     time::Timestamp,
 };
 

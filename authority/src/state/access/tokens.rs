@@ -16,9 +16,11 @@ use crate::{
     },
     federation::Table,
     id::Revision,
-    levels::{PERMISSIONS, ROLES, TENANT_SHARES},
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, ClusterState, check},
+    state::{
+        ApplyContext, ClusterState, check,
+        replay::{PERMISSIONS, ROLES, TENANT_SHARES},
+    },
     time::Timestamp,
 };
 

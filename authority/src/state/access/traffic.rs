@@ -5,9 +5,8 @@ use std::sync::Arc;
 use super::AccessState;
 use crate::{
     access::traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_PER_REPORT_MAX, Flows, TrafficObservation},
-    levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, ClusterState, check},
+    state::{ApplyContext, ClusterState, check, replay::NAMESPACE_LIMITS},
     transparent::{
         edge::{PORT_EDGE_RETENTION, PORT_EDGES_PER_REPORT_MAX, PortFlow, PortFlows, PortObservation},
         policy::OBJECT_NAME_BYTES_MAX,

@@ -9,10 +9,9 @@ use crate::{
     capacity::TenantCounts,
     catalog::{EMPTIED_SERVICES_MAX, EmptiedService},
     id::Revision,
-    levels::CATALOG_DETAILS,
     outcome::WatchKey,
     spiffe::Name,
-    state::{ApplyContext, ClusterState},
+    state::{ApplyContext, ClusterState, replay::CATALOG_DETAILS},
 };
 
 #[derive(Clone, Debug, Default)]

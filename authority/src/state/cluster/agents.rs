@@ -13,7 +13,7 @@ use crate::{
     },
     command::Command,
     id::Digest,
-    levels::{CATALOG, readers::Reader},
+    levels::readers::Reader,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{AccessState, ApplyContext, check},
@@ -48,14 +48,7 @@ impl ClusterState {
 
     /// Returns the command that removes an agent that requests to leave, or that has been disconnected for too long.
     pub fn retirement_command(&self, agent: &Agent) -> Command {
-        let node = agent.node.clone();
-        let expected = agent.modified;
-
-        if self.supports(CATALOG) {
-            Command::RetireAgent { node, expected }
-        } else {
-            Command::RemoveAgent { node, expected }
-        }
+        Command::RetireAgent { node: agent.node.clone(), expected: agent.modified }
     }
 
     /// Returns the agent token whose secret has this digest.

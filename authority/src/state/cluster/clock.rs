@@ -6,9 +6,8 @@ use super::ClusterState;
 use crate::{
     Command,
     cluster::clock::{AHEAD_MIN, ClusterClock, matches_recorded_skew},
-    levels::CLOCKS,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, check},
+    state::{ApplyContext, check, replay::CLOCKS},
     time::Timestamp,
 };
 

@@ -11,10 +11,9 @@ use crate::{
     command::Bootstrap,
     federation::Datacenter,
     id::FeatureLevel,
-    levels::CLOCKS,
     outcome::WatchKey,
     spiffe::{Name, TrustDomain},
-    state::ApplyContext,
+    state::{ApplyContext, replay::CLOCKS},
     time::Timestamp,
 };
 

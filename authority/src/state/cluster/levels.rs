@@ -4,9 +4,8 @@ use super::ClusterState;
 use crate::{
     Command,
     id::{FeatureLevel, Revision},
-    levels::UPGRADE_REVISIONS,
     outcome::{Rejection, WatchKey},
-    state::{ApplyContext, check},
+    state::{ApplyContext, check, replay::UPGRADE_REVISIONS},
 };
 
 impl ClusterState {
@@ -19,6 +18,10 @@ impl ClusterState {
     /// command enters the log, and again on every replica. It is skipped before the bootstrap, which sets the level.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
         if self.identity().is_none() {
+            return Ok(());
+        }
+        // Only data that this release cannot serve may be forced to a level.
+        if matches!(command, Command::ForceFeatureLevel) && !self.supports(FeatureLevel::OLDEST) {
             return Ok(());
         }
         self.require(command.level())
@@ -35,13 +38,8 @@ impl ClusterState {
         Err(Rejection::LevelTooLow { needs, level: self.feature_level(), older })
     }
 
-    /// Raises the feature level from `expected` to `level`, which every server must support.
-    pub(in crate::state) fn set_feature_level(
-        &mut self,
-        change: &mut ApplyContext,
-        expected: FeatureLevel,
-        level: FeatureLevel,
-    ) -> Result<(), Rejection> {
+    /// Checks that the feature level is `expected`, and that every server supports the higher `level`.
+    pub(in crate::state) fn check_raise(&self, expected: FeatureLevel, level: FeatureLevel) -> Result<(), Rejection> {
         let found = self.feature_level();
         if level < found {
             return Err(check::invalid(
@@ -54,13 +52,16 @@ impl ClusterState {
             let server = format!("server {}", member.name);
             return Err(Rejection::TooOld { server, supports: member.supports, level });
         }
+        Ok(())
+    }
 
+    pub(in crate::state) fn set_feature_level(&mut self, change: &mut ApplyContext, level: FeatureLevel) {
+        let found = self.feature_level();
         self.change_cluster(change, |cluster| cluster.feature_level = level);
 
         let first_recorded = (found.0 + 1).max(UPGRADE_REVISIONS.0);
         for reached in first_recorded..=level.min(FeatureLevel::SUPPORTED).0 {
             change.touch(WatchKey::FeatureLevel(FeatureLevel(reached)));
         }
-        Ok(())
     }
 }

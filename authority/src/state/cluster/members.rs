@@ -11,10 +11,9 @@ use crate::{
     federation::KnownServers,
     id::{FeatureLevel, NodeId, Revision},
     key::REQUEST_BYTES_MAX,
-    levels::COMPROMISE,
     outcome::{Outcome, Rejection, WatchKey},
     roots::root::Root,
-    state::{ApplyContext, check},
+    state::{ApplyContext, check, replay::COMPROMISE},
     time::Timestamp,
 };
 

@@ -6,7 +6,6 @@ use super::ClusterState;
 use crate::{
     cluster::member::RECIPIENT_BYTES_MAX,
     id::NodeId,
-    levels::RECOVERY_RECIPIENTS,
     outcome::Rejection,
     roots::root::{RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX, SEALED_KEY_BYTES_MAX, SealedKey, recovery_recipients},
     state::{ApplyContext, check},
@@ -20,7 +19,7 @@ impl ClusterState {
 
     /// Returns the age recipients that Kubernetes reviewer tokens must be sealed to.
     pub fn reviewer_token_recipients(&self) -> Vec<String> {
-        let recovery = self.recovery_recipients().filter(|_| self.supports(RECOVERY_RECIPIENTS));
+        let recovery = self.recovery_recipients();
         self.members().map(|member| member.sealing_recipient.as_str()).chain(recovery).map(str::to_owned).collect()
     }
 

@@ -3,10 +3,9 @@
 use crate::{
     access::acme::{AcmeCommand, Finalization, Owner, Resource},
     id::{NodeId, Serial},
-    levels::TENANT_SHARES,
     outcome::{Outcome, Rejection},
     revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, State, check, replay::TENANT_SHARES},
 };
 
 impl State {

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use crate::{
     id::Revision,
-    levels::LEAF_LIFETIMES,
     outcome::{Outcome, Rejection},
     roots::{
         ca_config::{CaConfig, CaSettings, LeafLifetimes},
         rotation::RotationRequest,
     },
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, State, check, replay::LEAF_LIFETIMES},
     time::Timestamp,
 };
 

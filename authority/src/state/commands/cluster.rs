@@ -8,13 +8,14 @@ use crate::{
     federation::Datacenter,
     id::FeatureLevel,
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
-    levels::{CREDENTIAL_HOLDERS, EXPOSURE, RECOVERY_RECIPIENTS},
+    levels::FORCED_LEVEL,
     outcome::{Outcome, Rejection},
-    roots::{party::PartyId, root::recovery_recipients},
+    roots::root::recovery_recipients,
     state::{
         ApplyContext, State, check,
         cluster::{members::check_server, recipients::check_recovery_recipients},
         federation::datacenters::{check_primary, check_server_roots_bytes},
+        replay::RECOVERY_RECIPIENTS,
         roots::root_sets::check_root,
     },
     time::Timestamp,
@@ -73,31 +74,30 @@ impl State {
         expected: FeatureLevel,
         level: FeatureLevel,
     ) -> Result<Outcome, Rejection> {
-        let former = self.cluster.feature_level();
-        if former == level {
+        if self.cluster.feature_level() == level {
             return Ok(Outcome::Done);
         }
 
-        self.cluster.set_feature_level(change, expected, level)?;
+        self.cluster.check_raise(expected, level)?;
+        self.enter_feature_level(change, level);
+        Ok(Outcome::Done)
+    }
 
-        self.roots.ban_tainted_roots(change, &self.cluster);
-        self.roots.share_banned_keys(change, &self.cluster);
-        if former < EXPOSURE && level >= EXPOSURE {
-            self.roots.start_recording_exposure(&self.cluster, &self.revisions, former);
-            let removals = self.unrecorded_removals();
-            self.revocation.start_recording_removals(change, removals);
+    pub(super) fn force_feature_level(&mut self, change: &mut ApplyContext) -> Outcome {
+        if !self.cluster.supports(FORCED_LEVEL) {
+            self.enter_feature_level(change, FORCED_LEVEL);
         }
-        if former < CREDENTIAL_HOLDERS && level >= CREDENTIAL_HOLDERS {
-            self.start_recording_credential_holders(change);
-        }
+        Outcome::Done
+    }
 
-        for agent in self.cluster.agents() {
-            self.roots.add_party(change, &self.cluster, PartyId::Agent(agent.node.clone()), Timestamp::EPOCH);
-        }
+    /// Sets a higher feature level, and creates the records that the new level derives from existing ones.
+    fn enter_feature_level(&mut self, change: &mut ApplyContext, level: FeatureLevel) {
+        let former = self.cluster.feature_level();
+        self.cluster.set_feature_level(change, level);
+        self.convert_old_records(change, former);
 
         // The primary omitted the records that this datacenter could not read at its old feature level.
         self.federation.restart_replication();
-        Ok(Outcome::Done)
     }
 
     pub(super) fn set_recovery_recipients(

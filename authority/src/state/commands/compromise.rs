@@ -3,7 +3,6 @@
 use crate::{
     cluster::join_secret::Retirement,
     id::{KeyId, NodeId},
-    levels::{CREDENTIAL_HOLDERS, EXPOSURE, RESUMED_RESPONSES},
     outcome::{Outcome, Rejection},
     plan::compromise::{CompromiseStep, respond},
     revocation::{
@@ -11,7 +10,10 @@ use crate::{
         exposure::{REVOKED_SERVERS_MAX, RevokedServer},
     },
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{
+        ApplyContext, State, check,
+        replay::{CREDENTIAL_HOLDERS, EXPOSURE, RESUMED_RESPONSES},
+    },
     time::Timestamp,
 };
 
@@ -141,7 +143,7 @@ impl State {
     }
 
     /// Stores what was derived below feature level 6, so that raising the level changes no report.
-    pub(super) fn start_recording_credential_holders(&mut self, change: &mut ApplyContext) {
+    pub(in crate::state) fn start_recording_credential_holders(&mut self, change: &mut ApplyContext) {
         let inherited = self.derive_inherited_credentials();
         if inherited.is_empty() {
             return;

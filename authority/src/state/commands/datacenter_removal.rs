@@ -3,14 +3,13 @@
 use uuid::Uuid;
 
 use crate::{
-    levels::EXPOSURE,
     outcome::{Outcome, Rejection},
     revocation::{
         REASON_BYTES_MAX, REVOKED_ISSUERS_MAX,
         exposure::{RemovalDecision, RemovedDatacenter},
     },
     spiffe::Name,
-    state::{ApplyContext, State, check, revocation::removed_datacenters::check_shared_removal},
+    state::{ApplyContext, State, check, replay::EXPOSURE, revocation::removed_datacenters::check_shared_removal},
     text::redacted::Redacted,
     time::Timestamp,
 };

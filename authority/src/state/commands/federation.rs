@@ -6,12 +6,12 @@ use uuid::Uuid;
 
 use crate::{
     federation::{AdmitDatacenter, KnownServers},
-    levels::{PRIMARY_HISTORY, readers::Reader},
+    levels::readers::Reader,
     outcome::{Outcome, Rejection},
     recovery::history::EpochCause,
     roots::rotation::PROGRESS_REPORT_INTERVAL,
     spiffe::Name,
-    state::{ApplyContext, State},
+    state::{ApplyContext, State, replay::PRIMARY_HISTORY},
 };
 
 /// A secondary whose latest report is older than this has missed a report, and may be following another primary.

@@ -4,12 +4,11 @@
 use crate::{
     command::Command,
     id::NodeId,
-    levels::PRIMARY_HISTORY,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::switchover::SwitchoverPhase,
     roots::root::Ca,
     spiffe::Name,
-    state::{ApplyContext, State},
+    state::{ApplyContext, State, replay::PRIMARY_HISTORY},
 };
 
 /// The tables that contain only global data, and that have no change history.
@@ -78,6 +77,8 @@ impl State {
 fn is_exempt(command: &Command, target: &Name) -> bool {
     match command {
         Command::Switchover(_) | Command::Recovery(_) | Command::Reattach { .. } | Command::BootstrapAcl { .. } => true,
+        // No server with this release serves before the level is raised.
+        Command::ForceFeatureLevel => true,
         Command::RemoveDatacenter { name } | Command::RevokeDatacenter { name, includes_member: true, .. } => {
             name == target
         }

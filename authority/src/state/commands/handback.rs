@@ -8,7 +8,6 @@ use uuid::Uuid;
 use crate::{
     federation::{CaTable, DatacenterInfo, EmergencyControls, Table},
     id::{KeyId, Revision},
-    levels::PAUSED_PROMOTION,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::{
         lost_changes::{LostChange, LostEffect, LostKind},
@@ -21,7 +20,10 @@ use crate::{
     },
     roots::root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     spiffe::Name,
-    state::{ApplyContext, State, check, federation::datacenters::check_facts, recovery::history::check_history},
+    state::{
+        ApplyContext, State, check, federation::datacenters::check_facts, recovery::history::check_history,
+        replay::PAUSED_PROMOTION,
+    },
 };
 
 impl State {

@@ -9,10 +9,9 @@ use crate::{
         issuer::SignedIssuer,
         service_names::{NAMED_SERVICES_MAX, NameAssignment, ServiceNamesKey},
     },
-    levels::SERVICE_NAMES,
     outcome::{Outcome, Rejection},
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, State, check, replay::SERVICE_NAMES},
     x509::leaf_name::LeafName,
 };
 

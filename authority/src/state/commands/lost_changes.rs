@@ -8,7 +8,6 @@ use crate::{
     federation::{Cursor, ReplicationUpdate, Table},
     id::Revision,
     issuance::{service_names::ServiceNamesKey, trust::FederatedBundle},
-    levels::PRIMARY_HISTORY,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::{
         history::{LogBranch, LogPosition},
@@ -16,7 +15,7 @@ use crate::{
         takeover::{LostServers, ReplicaPosition},
     },
     spiffe::Name,
-    state::{ApplyContext, RecordChange, State, StateRecord, check},
+    state::{ApplyContext, RecordChange, State, StateRecord, check, replay::PRIMARY_HISTORY},
 };
 
 /// The tables that a resynchronization overwrites. Revocations are merged instead.

@@ -6,12 +6,12 @@ use uuid::Uuid;
 
 use crate::{
     id::NodeId,
-    levels::{PROMOTION_LIMITS, readers::Reader},
+    levels::readers::Reader,
     outcome::{Outcome, Rejection},
     recovery::promotion::{FORBIDDEN_PROMOTIONS_MAX, PromotionLimit},
     revocation::exposure::RevokedServer,
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, State, check, replay::PROMOTION_LIMITS},
 };
 
 impl State {

@@ -5,14 +5,16 @@ use uuid::Uuid;
 
 use crate::{
     federation::Datacenter,
-    levels::PRIMARY_HISTORY,
     outcome::{Outcome, Rejection},
     recovery::{
         history::{LogPosition, PrimaryHistory},
         takeover::LostServers,
     },
     roots::party::PartyId,
-    state::{ApplyContext, State, check, federation::datacenters::check_primary, recovery::history::check_history},
+    state::{
+        ApplyContext, State, check, federation::datacenters::check_primary, recovery::history::check_history,
+        replay::PRIMARY_HISTORY,
+    },
 };
 
 /// A switch to another primary.

@@ -5,7 +5,6 @@ use crate::{
     cluster::member::{FIRST_NODE_MAX, Member},
     federation::Table,
     id::Revision,
-    levels::{PRIMARY_HISTORY, TAKEOVER},
     outcome::{Rejection, WatchKey},
     recovery::takeover::{LostServers, Recovery, ReplicaPosition},
     revocation::{
@@ -13,7 +12,12 @@ use crate::{
         tombstone::{NEVER, Tombstone, Withdrawn},
     },
     roots::root::{Ca, NewRoot},
-    state::{ApplyContext, State, check, cluster::members::check_server, roots::root_sets::check_root},
+    state::{
+        ApplyContext, State, check,
+        cluster::members::check_server,
+        replay::{PRIMARY_HISTORY, TAKEOVER},
+        roots::root_sets::check_root,
+    },
 };
 
 impl State {

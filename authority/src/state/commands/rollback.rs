@@ -2,10 +2,10 @@
 
 use crate::{
     id::Revision,
-    levels::{TAKEOVER, readers::Reader},
+    levels::readers::Reader,
     outcome::Outcome,
     recovery::history::LogPosition,
-    state::{ApplyContext, State},
+    state::{ApplyContext, State, replay::TAKEOVER},
 };
 
 impl State {

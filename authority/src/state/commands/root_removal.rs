@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use crate::{
     id::{KeyId, Revision},
-    levels::EXPOSURE,
     outcome::{Outcome, Rejection},
     revocation::REASON_BYTES_MAX,
     roots::{
         root::{Ca, Root, RootPhase},
         rotation::TaintedRoot,
     },
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, State, check, replay::EXPOSURE},
 };
 
 impl State {

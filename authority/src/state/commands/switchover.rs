@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::{
     federation::{Cursor, Datacenter, Table},
     id::{KeyId, Revision},
-    levels::{PORT_INTENTIONS, SWITCHOVER, readers::Reader},
+    levels::readers::Reader,
     outcome::{Outcome, Rejection},
     recovery::{
         history::{EpochCause, LogPosition},
@@ -17,7 +17,10 @@ use crate::{
         root::{ROOTS_MAX, SealedKey},
     },
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{
+        ApplyContext, State, check,
+        replay::{PORT_INTENTIONS, SWITCHOVER},
+    },
     text::redacted::Redacted,
 };
 

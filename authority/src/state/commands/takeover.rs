@@ -2,11 +2,13 @@
 
 use crate::{
     id::KeyId,
-    levels::{CREDENTIAL_HOLDERS, PROVIDER_CREDENTIALS},
     outcome::{Outcome, Rejection},
     recovery::takeover::{LostServers, ReplicaPosition, RootKeyLocation},
     roots::root::NewRoot,
-    state::{ApplyContext, State},
+    state::{
+        ApplyContext, State,
+        replay::{CREDENTIAL_HOLDERS, PROVIDER_CREDENTIALS},
+    },
 };
 
 impl State {

@@ -11,10 +11,9 @@ use crate::{
         FederationToken,
     },
     id::Digest,
-    levels::PERMISSIONS,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, RecoveryState, check, one_time_tokens::shift_expiries},
+    state::{ApplyContext, ClusterState, RecoveryState, check, one_time_tokens::shift_expiries, replay::PERMISSIONS},
     time::Timestamp,
 };
 

@@ -15,10 +15,9 @@ use crate::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, FederatedBundle,
         LEVEL_2_ALL_BUNDLES_BYTES_MAX, LEVEL_2_BUNDLE_BYTES_MAX, ReplicatedRecord, URL_BYTES_MAX,
     },
-    levels::POST_QUANTUM,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::{SPIFFE_ID_BYTES_MAX, TrustDomain},
-    state::{ApplyContext, ClusterState, check, replicated_records::replicate_records},
+    state::{ApplyContext, ClusterState, check, replay::POST_QUANTUM, replicated_records::replicate_records},
 };
 
 impl FederationState {

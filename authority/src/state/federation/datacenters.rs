@@ -12,12 +12,11 @@ use crate::{
     },
     id::NodeId,
     key::{CERTIFICATE_BYTES_MAX, Der},
-    levels::TAKEOVER,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::takeover::LostServers,
     roots::root::ROOTS_MAX,
     spiffe::Name,
-    state::{ApplyContext, ClusterState, RootsState, check},
+    state::{ApplyContext, ClusterState, RootsState, check, replay::TAKEOVER},
     text::redacted::Redacted,
     time::Timestamp,
 };

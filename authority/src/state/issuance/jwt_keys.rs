@@ -16,12 +16,13 @@ use crate::{
         JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_KEYS_MAX, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SECONDARY_MAX,
         KEYS_PER_SERVER_MAX, PUBLIC_KEY_BYTES_MAX, ReplicatedRecord, can_sign_jwts,
     },
-    levels::{COMPROMISED_JWT_KEYS, TENANT_SHARES},
     outcome::{Outcome, Rejection, WatchKey},
     revocation::tombstone::Withdrawn,
     spiffe::Name,
     state::{
-        ApplyContext, ClusterState, FederationState, RevocationState, check, replicated_records::replicate_records,
+        ApplyContext, ClusterState, FederationState, RevocationState, check,
+        replay::{COMPROMISED_JWT_KEYS, TENANT_SHARES},
+        replicated_records::replicate_records,
     },
 };
 

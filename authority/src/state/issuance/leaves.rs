@@ -11,11 +11,10 @@ use crate::{
         BACKDATING, DEADLINE_MAX, Grant, Holder, HolderId, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance,
         IssuanceLog, SLOT_BYTES_MAX, ServedPod, issuer::IssuerPhase,
     },
-    levels::QUOTAS,
     outcome::{Rejection, WatchKey},
     roots::{party::PartyId, root::RootPhase},
     spiffe::Identity,
-    state::{ApplyContext, ClusterState, RevocationState, RootsState, check},
+    state::{ApplyContext, ClusterState, RevocationState, RootsState, check, replay::QUOTAS},
     x509::leaf_name::LeafName,
 };
 
@@ -47,7 +46,7 @@ impl IssuanceState {
         reason: &str,
     ) -> Option<AcmeRevocation> {
         let issuance = &self.issuances.find(serial)?.issuance;
-        let (credential, service) = issuance.acme_owner_at(cluster.feature_level())?;
+        let (credential, service) = cluster.acme_owner(issuance)?;
 
         // An operator's reason is free text, such as "key compromise".
         let normalize = |text: &str| text.to_ascii_lowercase().replace([' ', '-', '_'], "");

@@ -5,9 +5,9 @@ use super::IssuanceState;
 use crate::{
     access::acl::Role,
     federation::Datacenter,
-    levels::PRIMARY_HISTORY,
     state::{
         ApplyContext, ClusterState, FederationState, RevocationState, RootsState, commands::reattachment::Reattachment,
+        replay::PRIMARY_HISTORY,
     },
 };
 

@@ -14,10 +14,12 @@ use crate::{
             ServiceNamesKey,
         },
     },
-    levels::{AGENT_HTTPS, COMMON_NAMES, EXTENDED_NAMES},
     outcome::{Rejection, WatchKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
-    state::{ApplyContext, ClusterState, FederationState, RevocationState, check},
+    state::{
+        ApplyContext, ClusterState, FederationState, RevocationState, check,
+        replay::{AGENT_HTTPS, COMMON_NAMES, EXTENDED_NAMES},
+    },
     time::Timestamp,
     x509::{
         dns_name::{DnsName, LOCALHOST},

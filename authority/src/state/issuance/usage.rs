@@ -7,14 +7,16 @@ use crate::{
     access::acme::AcmeCredential,
     id::{KeyId, Revision},
     issuance::{Grant, IssuanceRecord, issuer::Issuer},
-    levels::{PRUNING_AFTER_REVOCATION, ROTATIONS},
     outcome::Rejection,
     roots::{
         mesh::{MeshKind, ProxyCount},
         party::PartyId,
     },
     spiffe::Name,
-    state::{ClusterState, check},
+    state::{
+        ClusterState, check,
+        replay::{PRUNING_AFTER_REVOCATION, ROTATIONS},
+    },
     text::error_text::counted,
     time::Timestamp,
 };

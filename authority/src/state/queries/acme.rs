@@ -17,7 +17,7 @@ impl State {
         let records = identity.into_iter().flat_map(|identity| self.issuance.log().for_identity(&identity));
         let leaves = records.map(|record| &record.issuance);
         leaves.filter(|leaf| {
-            leaf.acme_owner_at(self.cluster.feature_level()).is_some()
+            self.cluster.acme_owner(leaf).is_some()
                 && self.revocation.revoked_leaves().find_by_serial(&leaf.serial).is_none()
         })
     }

@@ -6,12 +6,10 @@ use uuid::Uuid;
 
 use crate::{
     id::{KeyId, NodeId},
-    levels::EXPOSURE,
-    levels::PRIMARY_HISTORY,
     revocation::{exposure::RootWarning, tombstone::Withdrawn},
     roots::{root::Root, rotation::RotationCause},
     spiffe::Name,
-    state::State,
+    state::{State, replay::PRIMARY_HISTORY},
     time::Timestamp,
 };
 
@@ -28,12 +26,7 @@ impl State {
 
     /// Returns whether a root in the primary's trust bundle has this warning.
     pub fn has_root_warning(&self, root: &Root, warning: RootWarning) -> bool {
-        let is_found = if self.cluster.supports(EXPOSURE) {
-            self.roots.has_recorded_warning(root, warning)
-        } else {
-            self.roots.history_warning(&self.revisions, root, self.cluster.feature_level()) == Some(warning)
-        };
-        is_found && self.cluster.primary().is_none()
+        self.roots.has_recorded_warning(root, warning) && self.cluster.primary().is_none()
     }
 
     /// Returns whether an attacker who controls this server can sign directly under this mesh CA root, with either one

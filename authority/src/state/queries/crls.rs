@@ -1,14 +1,17 @@
 //! Determines whether a verifier may subscribe to CRLs, and which changes its subscription rules out.
 
 use crate::{
-    levels::{CRLS, TENANT_SHARES},
     outcome::Rejection,
     plan::crl::first_subscription_gap,
     revocation::crl::subscriber::{
         SUBSCRIBERS_MAX, SUBSCRIBERS_PER_AGENT_MAX, SUBSCRIBERS_PER_NAMESPACE_MAX, Subscriber, SubscriberId,
     },
     roots::party::ProgramToken,
-    state::{State, check, revocation::crl_subscribers::check_subscriber_id},
+    state::{
+        State, check,
+        replay::{CRLS, TENANT_SHARES},
+        revocation::crl_subscribers::check_subscriber_id,
+    },
 };
 
 impl State {

@@ -2,14 +2,13 @@
 
 use crate::{
     id::NodeId,
-    levels::MESH_TRUST,
     outcome::Rejection,
     roots::{
         root::{Root, RootPhase},
         rotation::{CLOCK_SKEW, RootProgress, RotationProgress},
     },
     spiffe::Name,
-    state::{State, check},
+    state::{State, check, replay::MESH_TRUST},
     text::error_text::counted,
     time::Timestamp,
 };

@@ -7,7 +7,6 @@ use crate::{
     command::Command,
     federation::{Datacenter, Table},
     id::Revision,
-    levels::PARTNER_WAIT,
     revocation::{RevokedIssuer, exposure::Withdrawals},
     roots::partners::BundleHost,
     state::State,
@@ -61,11 +60,10 @@ impl State {
     }
 
     /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint
-    /// is up to date or the feature level is too low.
+    /// is up to date.
     pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
         let is_changed = self.roots.partner_polling().refresh_hints.get(&host).copied() != refresh_hint;
-        (is_changed && self.cluster.supports(PARTNER_WAIT))
-            .then_some(Command::AnnounceRefreshHint { host, refresh_hint })
+        is_changed.then_some(Command::AnnounceRefreshHint { host, refresh_hint })
     }
 
     pub(crate) fn withdrawals(&self) -> Withdrawals {

@@ -4,12 +4,12 @@
 use crate::{
     access::{acl::AccessorId, login::KUBERNETES},
     issuance::{Grant, HolderId, Issuance, ServiceAccount, leaf::check_local},
-    levels::{PROXIES, TRUST},
     outcome::Rejection,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::{
         State, check,
         issuance::leaves::{OBJECT_NAME_BYTES_MAX, refused},
+        replay::{PROXIES, TRUST},
     },
     text::redacted::Redacted,
     x509::dns_name::{DnsName, LINKERD_SERVICE},

@@ -7,11 +7,10 @@ use crate::{
     id::{KeyId, NodeId},
     issuance::issuer::{Issuer, IssuerReference},
     key::Der,
-    levels::WITHDRAWN_ISSUERS,
     outcome::Rejection,
     recovery::takeover::LostServers,
     revocation::exposure::{ISSUER_CERTIFICATES_BYTES_MAX, IssuerSummary},
-    state::State,
+    state::{State, replay::WITHDRAWN_ISSUERS},
     time::Timestamp,
     x509::CertificateFacts,
 };
@@ -58,7 +57,7 @@ impl State {
 
     /// Checks that this is the primary, and that every datacenter can read withdrawn issuers and root CRLs with
     /// entries.
-    pub fn require_issuer_withdrawals(&self) -> Result<(), Rejection> {
+    pub(in crate::state) fn require_issuer_withdrawals(&self) -> Result<(), Rejection> {
         self.cluster.require_primary("the withdrawal of an issuer")?;
         self.cluster.require(WITHDRAWN_ISSUERS)?;
         self.cluster.require_datacenters(&self.federation, WITHDRAWN_ISSUERS)

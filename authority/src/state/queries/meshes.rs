@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 
 use crate::{
     id::{KeyId, Revision},
-    levels::MESH_TRUST,
     roots::{
         mesh::{LinkerdAnchors, MeshKind, OutdatedMesh, ProxyCount, ProxyReport, RootProxies},
         rotation::{Rotation, RotationCause},
     },
     spiffe::Name,
-    state::State,
+    state::{State, replay::MESH_TRUST},
     time::Timestamp,
 };
 
@@ -48,7 +47,7 @@ impl State {
     /// Returns whether the primary must record a secondary's report, because it differs from the previous one.
     pub fn is_new_proxy_report(&self, datacenter: &Name, report: &ProxyReport) -> bool {
         let previous = self.roots.proxy_report(datacenter).cloned().unwrap_or_default();
-        self.cluster.supports(MESH_TRUST) && *previous != *report
+        *previous != *report
     }
 
     /// Returns the meshes with proxies that trust none of `anchors`.
@@ -93,7 +92,7 @@ impl State {
     /// Returns the revoked roots outside the trust bundle that Linkerd proxies still accept, or `None` if there are
     /// none. The set is empty if the anchors are unknown and may include a revoked root.
     pub fn revoked_linkerd_anchors(&self, now: Timestamp) -> Option<BTreeSet<KeyId>> {
-        if !self.cluster.supports(MESH_TRUST) || !self.roots.has_mesh(&self.issuance, MeshKind::Linkerd, now) {
+        if !self.roots.has_mesh(&self.issuance, MeshKind::Linkerd, now) {
             return None;
         }
 

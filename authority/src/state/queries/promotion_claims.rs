@@ -8,14 +8,17 @@ use std::collections::BTreeSet;
 use crate::{
     federation::Datacenter,
     id::NodeId,
-    levels::{PRIMARY_HISTORY, PROMOTION_LIMITS, TAKEOVER, readers::Reader},
+    levels::readers::Reader,
     recovery::{
         history::{PrimaryHistory, Succession},
         promotion::{ClaimRefusal, ClaimVerdict, RoleReport},
     },
     revocation::exposure::RevokedServer,
     spiffe::Name,
-    state::State,
+    state::{
+        State,
+        replay::{PRIMARY_HISTORY, PROMOTION_LIMITS, TAKEOVER},
+    },
 };
 
 impl State {
@@ -94,7 +97,7 @@ impl State {
     /// Returns this datacenter's revoked servers that never had a key of its current server CA. A secondary reports
     /// them to the primary.
     pub fn revoked_servers_without_ca_key(&self) -> BTreeSet<NodeId> {
-        let Some(own) = self.cluster.identity().filter(|_| self.cluster.supports(PROMOTION_LIMITS)) else {
+        let Some(own) = self.cluster.identity() else {
             return BTreeSet::new();
         };
 

@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     id::{NodeId, Revision},
-    levels::CREDENTIAL_HOLDERS,
     recovery::{switchover::SwitchoverPhase, takeover::LostServers},
     revocation::{compromise::ExposedProvider, exposure::RemovalDecision},
     roots::{
@@ -134,11 +133,7 @@ impl State {
     }
 
     fn is_inherited(&self, version: CredentialVersion) -> bool {
-        if self.cluster.supports(CREDENTIAL_HOLDERS) {
-            self.roots.credential_holders().inherited.contains(&version.known_since)
-        } else {
-            self.derive_inherited_credentials().contains(&version.known_since)
-        }
+        self.roots.credential_holders().inherited.contains(&version.known_since)
     }
 
     /// Returns the credentials that count as inherited below feature level 6, which does not record them: the first
@@ -173,12 +168,7 @@ impl State {
 
     fn undismissed_credential_holders(&self) -> BTreeSet<CredentialHolder> {
         let mut holders = self.possible_credential_holders();
-
-        if self.cluster.supports(CREDENTIAL_HOLDERS) {
-            holders.retain(|holder| !self.roots.credential_holders().dismissed.contains(holder));
-        } else {
-            holders.retain(|holder| !self.was_revoked_before_takeover(holder));
-        }
+        holders.retain(|holder| !self.roots.credential_holders().dismissed.contains(holder));
         holders
     }
 

@@ -7,7 +7,6 @@ use uuid::Uuid;
 use crate::{
     id::Revision,
     issuance::trust::JWT_SVID_TTL_MAX,
-    levels::EXPOSURE,
     revocation::exposure::{IssuerSummary, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter},
     spiffe::Name,
     state::State,
@@ -20,9 +19,6 @@ impl State {
     pub fn removed_datacenters(&self) -> Vec<RemovedDatacenter> {
         if self.cluster.primary().is_some() {
             return Vec::new();
-        }
-        if !self.cluster.supports(EXPOSURE) {
-            return self.unrecorded_removals();
         }
         self.revocation.unexpired_removals(&self.cluster)
     }

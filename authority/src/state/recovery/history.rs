@@ -9,14 +9,14 @@ use crate::{
     federation::Datacenter,
     id::Digest,
     key::Der,
-    levels::{PRIMARY_HISTORY, readers::Reader},
+    levels::readers::Reader,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::{
         command::SPENT_TOKENS_MAX,
         history::{EPOCHS_MAX, Epoch, EpochCause, LogBranch, LogPosition, PrimaryHistory, Succession},
         promotion::{PromotionCertificate, SIGNATURE_BYTES_MAX},
     },
-    state::{ApplyContext, ClusterState, FederationState, check},
+    state::{ApplyContext, ClusterState, FederationState, check, replay::PRIMARY_HISTORY},
 };
 
 impl RecoveryState {

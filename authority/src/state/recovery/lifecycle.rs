@@ -6,12 +6,16 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::RecoveryState;
 use crate::{
     federation::Datacenter,
-    levels::{TAKEOVER, TAKEOVER_REPAIRS, readers::Reader},
+    levels::readers::Reader,
     recovery::{
         switchover::SwitchoverPhase,
         takeover::{LostServers, ReplicaPosition, Takeover},
     },
-    state::{ApplyContext, ClusterState, FederationState, commands::reattachment::Reattachment},
+    state::{
+        ApplyContext, ClusterState, FederationState,
+        commands::reattachment::Reattachment,
+        replay::{TAKEOVER, TAKEOVER_REPAIRS},
+    },
 };
 
 impl RecoveryState {

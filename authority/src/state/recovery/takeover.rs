@@ -6,11 +6,10 @@ use super::RecoveryState;
 use crate::{
     id::KeyId,
     issuance::trust::FederatedBundle,
-    levels::TAKEOVER_REPAIRS,
     outcome::{Outcome, WatchKey},
     recovery::takeover::{FORMER_TAKEOVERS_MAX, LostServers, ReplicaPosition, Takeover},
     roots::root::Root,
-    state::{ApplyContext, ClusterState, FederationState, RootsState},
+    state::{ApplyContext, ClusterState, FederationState, RootsState, replay::TAKEOVER_REPAIRS},
     time::Timestamp,
 };
 

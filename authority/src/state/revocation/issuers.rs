@@ -8,7 +8,6 @@ use super::{RevocationState, removed_datacenters::check_shared_removal};
 use crate::{
     id::KeyId,
     key::Der,
-    levels::{COMPROMISE, EXPOSURE, REVOKED_ROOT_ISSUERS},
     outcome::{Rejection, WatchKey},
     revocation::{
         REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers,
@@ -17,7 +16,10 @@ use crate::{
             Withdrawals,
         },
     },
-    state::{ApplyContext, ClusterState, IssuanceState, RootsState, check},
+    state::{
+        ApplyContext, ClusterState, IssuanceState, RootsState, check,
+        replay::{COMPROMISE, EXPOSURE, REVOKED_ROOT_ISSUERS},
+    },
 };
 
 impl RevocationState {

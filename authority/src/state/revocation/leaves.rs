@@ -9,11 +9,10 @@ use crate::{
     federation::Table,
     id::{Revision, Serial},
     issuance::BACKDATING,
-    levels::EXTENDED_REVOCATIONS,
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, Revocations},
     roots::ca_config::LEAF_TTL_MAX,
-    state::{ApplyContext, ClusterState, check},
+    state::{ApplyContext, ClusterState, check, replay::EXTENDED_REVOCATIONS},
     time::Timestamp,
 };
 

@@ -11,10 +11,9 @@ use crate::{
         issuer::IssuerReference,
         trust::{FederatedBundle, JwtKey},
     },
-    levels::TOMBSTONES,
     outcome::WatchKey,
     revocation::tombstone::{NEVER, Tombstone, Tombstones, Withdrawn},
-    state::{ApplyContext, ClusterState, RootsState},
+    state::{ApplyContext, ClusterState, RootsState, replay::TOMBSTONES},
     time::Timestamp,
 };
 

@@ -3,14 +3,13 @@
 use super::RootsState;
 use crate::{
     id::{KeyId, Revision},
-    levels::EXPIRED_SERVER_CA,
     outcome::{Outcome, Rejection},
     revocation::exposure::RootWarning,
     roots::{
         root::{Ca, NewRoot, Root, RootPhase},
         rotation::{PendingActivation, Rotation, RotationCause, TaintedRoot},
     },
-    state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check},
+    state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check, replay::EXPIRED_SERVER_CA},
     x509::public_key::names_itself_as_issuer,
 };
 

@@ -4,14 +4,13 @@
 use super::RootsState;
 use crate::{
     id::KeyId,
-    levels::BANNED_ROOT_KEYS,
     outcome::{Rejection, WatchKey},
     revocation::tombstone::{NEVER, Tombstone, Withdrawn},
     roots::{
         root::{BANNED_ROOT_KEYS_MAX, Ca, NewRoot, ROOTS_MAX, RootPhase},
         rotation::TaintedRoot,
     },
-    state::{ApplyContext, ClusterState, check},
+    state::{ApplyContext, ClusterState, check, replay::BANNED_ROOT_KEYS},
     x509::public_key::certified_key_id,
 };
 

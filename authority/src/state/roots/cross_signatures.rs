@@ -6,11 +6,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::{RootsState, banned_keys::root_key_id};
 use crate::{
     id::KeyId,
-    levels::EXPOSURE,
     outcome::WatchKey,
     revocation::exposure::{CROSS_SIGNATURES_MAX, CrossSignature, IssuerSummary, RemovedDatacenter, RootWarning},
     roots::root::{Ca, Root},
-    state::{ApplyContext, ClusterState, IssuanceState},
+    state::{ApplyContext, ClusterState, IssuanceState, replay::EXPOSURE},
 };
 
 impl RootsState {

@@ -7,7 +7,6 @@ use super::{RootsState, root_sets::check_root_form};
 use crate::{
     federation::{CaTable, EmergencyControls},
     id::KeyId,
-    levels::UNLOGGED_ROOTS,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::takeover::RootKeyLocation,
     revocation::REASON_BYTES_MAX,
@@ -15,7 +14,9 @@ use crate::{
         root::{BUILTIN, Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
         rotation::{ACK_TIMEOUT, FORGOTTEN_ACTIVATIONS_MAX, RootSource, Rotation, RotationCause, RotationRequest},
     },
-    state::{ApplyContext, ClusterState, IssuanceState, check, cluster::recipients::check_sealed_key},
+    state::{
+        ApplyContext, ClusterState, IssuanceState, check, cluster::recipients::check_sealed_key, replay::UNLOGGED_ROOTS,
+    },
     text::redacted::Redacted,
 };
 

@@ -7,7 +7,6 @@ use super::RootsState;
 use crate::{
     federation::Datacenter,
     id::{Digest, KeyId},
-    levels::CREDENTIAL_HOLDERS,
     outcome::WatchKey,
     revocation::exposure::RootWarning,
     roots::{
@@ -16,7 +15,7 @@ use crate::{
         party::{PartyConnection, PartyId},
         root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
     },
-    state::{ApplyContext, ClusterState, commands::reattachment::Reattachment},
+    state::{ApplyContext, ClusterState, commands::reattachment::Reattachment, replay::CREDENTIAL_HOLDERS},
 };
 
 impl RootsState {

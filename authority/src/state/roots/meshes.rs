@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::RootsState;
 use crate::{
     id::{KeyId, Revision},
-    levels::{MESH_TRUST, ROTATION_SETTINGS},
     outcome::{Outcome, Rejection, WatchKey},
     roots::{
         mesh::{
@@ -16,7 +15,10 @@ use crate::{
         root::{Ca, ROOTS_MAX, Root},
     },
     spiffe::Name,
-    state::{ApplyContext, ClusterState, FederationState, IssuanceState, check},
+    state::{
+        ApplyContext, ClusterState, FederationState, IssuanceState, check,
+        replay::{MESH_TRUST, ROTATION_SETTINGS},
+    },
     time::Timestamp,
 };
 

@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::RootsState;
 use crate::{
     id::{KeyId, NodeId},
-    levels::{LOADED_TRUST, PARTY_DETAILS},
     outcome::{Rejection, WatchKey},
     revocation::crl::subscriber::SubscriberId,
     roots::party::{
@@ -13,7 +12,11 @@ use crate::{
         REPORTED_ISSUERS_MAX, REPORTED_ROOTS_MAX, RemovedTrust,
     },
     spiffe::Name,
-    state::{ApplyContext, ClusterState, check, revocation::crl_subscribers::check_subscriber_id},
+    state::{
+        ApplyContext, ClusterState, check,
+        replay::{LOADED_TRUST, PARTY_DETAILS},
+        revocation::crl_subscribers::check_subscriber_id,
+    },
     time::Timestamp,
 };
 

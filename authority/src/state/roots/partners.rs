@@ -9,13 +9,12 @@ use super::RootsState;
 use crate::{
     id::{Digest, NodeId},
     issuance::trust::BundleVersion,
-    levels::TRUST,
     outcome::{Outcome, Rejection, WatchKey},
     roots::{
         partners::{BundleHost, PartnerPolling, REFRESH_HINT_MAX},
         root::{Ca, Root, RootPhase},
     },
-    state::{ApplyContext, ClusterState, FederationState, IssuanceState, check},
+    state::{ApplyContext, ClusterState, FederationState, IssuanceState, check, replay::TRUST},
 };
 
 impl RootsState {

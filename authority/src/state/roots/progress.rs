@@ -8,7 +8,6 @@ use super::RootsState;
 use crate::{
     cluster::agent::Acknowledgement,
     id::Revision,
-    levels::FORGOTTEN_ACTIVATIONS,
     outcome::{Outcome, Rejection, WatchKey},
     roots::{
         partners::BundleHost,
@@ -16,7 +15,7 @@ use crate::{
         rotation::{FORGOTTEN_ACTIVATIONS_MAX, ReportedProgress, RotationProgress},
     },
     spiffe::Name,
-    state::{ApplyContext, ClusterState, FederationState, check},
+    state::{ApplyContext, ClusterState, FederationState, check, replay::FORGOTTEN_ACTIVATIONS},
     time::Timestamp,
 };
 

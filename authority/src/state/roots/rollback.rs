@@ -5,13 +5,15 @@ use std::sync::Arc;
 use super::RootsState;
 use crate::{
     id::Revision,
-    levels::{CLOCKS, EXPOSURE, PERMISSIONS, ROTATIONS},
     outcome::Rejection,
     roots::{
         root::{Ca, Root, RootPhase},
         rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
     },
-    state::{ApplyContext, ClusterState, check},
+    state::{
+        ApplyContext, ClusterState, check,
+        replay::{CLOCKS, EXPOSURE, PERMISSIONS, ROTATIONS},
+    },
 };
 
 impl RootsState {

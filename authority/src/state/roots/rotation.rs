@@ -7,7 +7,6 @@ use super::RootsState;
 use crate::{
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
-    levels::{CLOCKS, EXTERNAL_ROOTS},
     outcome::{Outcome, Rejection, WatchKey},
     roots::{
         mesh::MeshConfirmation,
@@ -17,7 +16,10 @@ use crate::{
             RotationEnd, RotationRequest,
         },
     },
-    state::{ApplyContext, ClusterState, IssuanceState, check},
+    state::{
+        ApplyContext, ClusterState, IssuanceState, check,
+        replay::{CLOCKS, EXTERNAL_ROOTS},
+    },
     time::Timestamp,
 };
 

@@ -6,9 +6,8 @@ use super::RootsState;
 use crate::{
     federation::{IstioAnchors, RotationSettings},
     id::Revision,
-    levels::ROTATION_SETTINGS,
     outcome::WatchKey,
-    state::{ApplyContext, ClusterState},
+    state::{ApplyContext, ClusterState, replay::ROTATION_SETTINGS},
 };
 
 impl RootsState {

@@ -7,11 +7,10 @@ use super::{RootsState, root_sets::check_root};
 use crate::{
     id::KeyId,
     key::Der,
-    levels::BACKUPS,
     outcome::{Outcome, Rejection, WatchKey},
     recovery::restore::FORMER_SERVER_ROOTS_MAX,
     roots::root::{Ca, NewRoot},
-    state::{ApplyContext, ClusterState, federation::datacenters::check_server_roots_bytes},
+    state::{ApplyContext, ClusterState, federation::datacenters::check_server_roots_bytes, replay::BACKUPS},
 };
 
 impl RootsState {

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use super::RootsState;
 use crate::{
     id::{FeatureLevel, KeyId},
-    levels::{BANNED_ROOT_KEYS, EXPOSURE},
     outcome::{Outcome, Rejection, WatchKey},
     revocation::exposure::RootWarning,
     roots::{
         root::{Ca, Root, RootPhase},
         rotation::{RotationCause, RotationEnd},
     },
-    state::{ApplyContext, ClusterState, Revisions, check},
+    state::{
+        ApplyContext, ClusterState, Revisions, check,
+        replay::{BANNED_ROOT_KEYS, EXPOSURE},
+    },
     time::Timestamp,
 };
 
@@ -66,12 +68,7 @@ impl RootsState {
 
     /// Infers from the records of feature levels 1 to 3 whether a root may have cross-signed a root that has left the
     /// trust bundle. `level` is the feature level at which the latest records were written.
-    pub(in crate::state) fn history_warning(
-        &self,
-        revisions: &Revisions,
-        root: &Root,
-        level: FeatureLevel,
-    ) -> Option<RootWarning> {
+    fn history_warning(&self, revisions: &Revisions, root: &Root, level: FeatureLevel) -> Option<RootWarning> {
         let id = root.material.id;
         let is_successor = |other: &Arc<Root>| {
             other.activation == root.activation + 1

@@ -8,7 +8,7 @@ use std::{
 use carrack_authority::{
     State, WatchKey,
     access::intention::{Intention, Party, Source},
-    id::KeyId,
+    id::{FeatureLevel, KeyId},
     issuance::{Holder, Issuance, IssuanceRecord, IssuerCounts},
     roots::root::{Ca, RootPhase},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
@@ -19,7 +19,9 @@ use carrack_authority::{
 use crate::world::name;
 
 pub(super) fn check_state(state: &State) {
-    let too_new = state.to_records().find(|record| !state.cluster().supports(record.level()));
+    // The pins cover the records of the levels below the oldest one.
+    let readable = state.cluster().feature_level().max(FeatureLevel::OLDEST);
+    let too_new = state.to_records().find(|record| record.level() > readable);
     assert_eq!(too_new, None, "a server at the datacenter's feature level cannot read this record");
 
     for ca in [Ca::Mesh, Ca::Server] {

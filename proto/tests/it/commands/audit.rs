@@ -4,8 +4,7 @@ use carrack_authority::{
     Command, Entry,
     access::acl::{AccessorId, Token},
     audit::{Actor, LoginIdentity, Origin},
-    id::RequestId,
-    levels::AUDIT,
+    id::{FeatureLevel, RequestId},
     state::StateRecord,
     time::Timestamp,
 };
@@ -32,7 +31,7 @@ fn an_entry_is_decoded_with_or_without_origins() {
     let origins = vec![None, Some(Origin { request, action, target: None, actor, address, via: None })];
     let entry = Entry { stamp: Timestamp(2), proposals: Vec::new() };
 
-    let attributed = encode(Kind::AttributedCommands, Schema::for_level(AUDIT), &(&entry, &origins)).unwrap();
+    let attributed = encode(Kind::AttributedCommands, Schema::for_level(FeatureLevel(3)), &(&entry, &origins)).unwrap();
     assert_eq!(decode_entry(&attributed).unwrap(), (entry.clone(), origins));
     assert_eq!(decode_entry(&encode(Kind::Commands, Schema::FIRST, &entry).unwrap()).unwrap(), (entry, Vec::new()));
     assert!(decode_entry(&encode(Kind::Origins, Schema::FIRST, &0).unwrap()).is_err());

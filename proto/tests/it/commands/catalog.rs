@@ -10,9 +10,8 @@ use carrack_authority::{
         ProxyTarget, QueryDefinition, QueryId, QueryService, QueryTarget, QueryTemplate, QueryWrite, StoredInstance,
     },
     cluster::agent_settings::{AgentSettings, Setting, SettingValue, SettingsChange, SettingsScope},
-    id::{Digest, Revision},
+    id::{Digest, FeatureLevel, Revision},
     key::KeyKind,
-    levels::CATALOG,
     recovery::restore::{RestoreChange, RestoreChunk},
     spiffe::Name,
     state::StateRecord,
@@ -179,7 +178,7 @@ fn node_results_match_their_golden_bytes() {
     let refused = vec![(changes()[0].key(), Rejection::NotBootstrapped)];
     let results = vec![NodeResult::Outdated, NodeResult::Applied { revision: Revision(15), refused }];
 
-    check_levels("outcomes", Kind::Outcomes, vec![Outcome::InstancesUpdated(results)], |_| CATALOG);
+    check_levels("outcomes", Kind::Outcomes, vec![Outcome::InstancesUpdated(results)], |_| FeatureLevel(5));
 }
 
 #[test]

@@ -10,15 +10,13 @@ use carrack_authority::{
     },
     federation::{Change, Cursor, Page, ReplicationUpdate, Table},
     id::Revision,
-    levels::PORT_INTENTIONS,
     spiffe::Name,
     state::StateRecord,
     time::Timestamp,
 };
-use carrack_proto::stored::Kind;
 use uuid::Uuid;
 
-use super::{golden::check_levels, name};
+use super::{golden::check_records, name};
 
 fn jwt() -> JwtRequirement {
     let claims = vec![ClaimTest { path: vec!["realm".into(), "roles".into()], value: "admin".into() }];
@@ -137,6 +135,5 @@ fn an_intention_for_a_port_matches_its_golden_bytes() {
     let intention = Intention { destination, ..intention(Party::Any, Effect::Action(Action::Deny)) };
 
     let record = StateRecord::Intention(Arc::new(intention));
-    assert_eq!(record.level(), PORT_INTENTIONS);
-    check_levels("port_intentions", Kind::SnapshotRecords, vec![record], StateRecord::level);
+    check_records("port_intentions", vec![record]);
 }
