@@ -4,7 +4,7 @@
 use crate::{
     State,
     id::{KeyId, NodeId, Revision},
-    revocation::{REVOKED_ISSUERS_MAX, compromise::CompromisedServer, exposure::RemovedDatacenter},
+    revocation::{compromise::CompromisedServer, exposure::RemovedDatacenter},
     roots::{
         root::{Root, RootPhase},
         rotation::RotationCause,
@@ -57,10 +57,11 @@ pub enum CompromiseBlocker {
     Clocks,
 }
 
-/// Plans the next step in the response to the compromised `server`.
+/// Plans the next step in the response to the compromised `server`. `State::apply` calls this for `CloseCompromise`, so
+/// a change to when it returns [`CompromiseStep::Close`] needs a feature level.
 pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
     let is_own = state.cluster().identity().is_some_and(|cluster| cluster.datacenter == server.datacenter);
-    if let Some(issuer) = issuers_to_revoke(state, server).into_iter().find(|id| !is_revoked(state, id)) {
+    if let Some(issuer) = state.issuers_to_revoke(server).into_iter().find(|id| !is_revoked(state, id)) {
         return CompromiseStep::RevokeIssuer(issuer);
     }
 
@@ -150,19 +151,4 @@ pub fn had_server_root(state: &State, node: NodeId) -> bool {
 
 fn is_revoked(state: &State, issuer: &KeyId) -> bool {
     state.revocation().revoked_issuers().find(issuer).is_some()
-}
-
-/// Returns the server's issuers that the leader must revoke.
-fn issuers_to_revoke(state: &State, server: &CompromisedServer) -> Vec<KeyId> {
-    // A full table must not block the replacement of the roots, which also makes these issuers invalid.
-    if state.cluster().primary().is_some() || state.revocation().revoked_issuers().count() >= REVOKED_ISSUERS_MAX {
-        return Vec::new();
-    }
-
-    state
-        .trusted_issuers()
-        .into_iter()
-        .filter(|issuer| issuer.datacenter == server.datacenter && issuer.node == server.node)
-        .map(|issuer| issuer.id)
-        .collect()
 }

@@ -6,10 +6,14 @@ use uuid::Uuid;
 
 use crate::{
     id::{KeyId, NodeId},
-    revocation::{exposure::RootWarning, tombstone::Withdrawn},
+    issuance::issuer::IssuerPhase,
+    revocation::{REVOKED_ISSUERS_MAX, compromise::CompromisedServer, exposure::RootWarning, tombstone::Withdrawn},
     roots::{root::Root, rotation::RotationCause},
     spiffe::Name,
-    state::{State, replay::PRIMARY_HISTORY},
+    state::{
+        State,
+        replay::{EXPOSURE, PRIMARY_HISTORY},
+    },
     time::Timestamp,
 };
 
@@ -17,6 +21,29 @@ use crate::{
 const SHARED_KEYS_MAX: usize = 1024;
 
 impl State {
+    /// Returns the issuers of a compromised server that the leader must revoke. `apply` also calls this, to check that
+    /// a response is complete.
+    pub(crate) fn issuers_to_revoke(&self, server: &CompromisedServer) -> Vec<KeyId> {
+        if self.cluster.supports(EXPOSURE) {
+            // A full table must not block the replacement of the roots, which also makes these issuers invalid.
+            if self.cluster.primary().is_some() || self.revocation.revoked_issuers().count() >= REVOKED_ISSUERS_MAX {
+                return Vec::new();
+            }
+
+            let trusted = self.trusted_issuers().into_iter();
+            let held = trusted.filter(|issuer| issuer.datacenter == server.datacenter && issuer.node == server.node);
+            return held.map(|issuer| issuer.id).collect();
+        }
+
+        if self.cluster.is_own_datacenter(&server.datacenter) {
+            let live = self.issuance.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live);
+            return live.filter(|issuer| issuer.node == server.node).map(|issuer| issuer.id).collect();
+        }
+
+        let remote = self.issuance.remote_issuers().filter(|issuer| issuer.datacenter == server.datacenter);
+        remote.filter(|issuer| issuer.node == server.node).map(|issuer| issuer.id).collect()
+    }
+
     /// Returns the key of the pending root that awaits an external CA's signature, if that key was sealed to this
     /// server.
     pub fn requested_root_known_to(&self, node: NodeId) -> Option<KeyId> {

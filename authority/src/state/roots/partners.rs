@@ -91,7 +91,7 @@ impl RootsState {
     }
 
     /// Restarts the delay that lets federated trust domains fetch the current rotation's new root before it is
-    /// activated. Below the feature level `PARTNER_WAIT` no refresh hints are recorded, so this writes nothing.
+    /// activated. Below feature level 3, no refresh hints are recorded, so this writes nothing.
     pub(in crate::state) fn restart_partner_wait(&mut self, change: &mut ApplyContext) {
         let is_waiting = self.awaited_root().is_some() && self.longest_refresh_hint().is_some();
         if let Some(id) = self.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
