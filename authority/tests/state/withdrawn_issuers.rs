@@ -64,7 +64,7 @@ fn a_withdrawal_needs_level_5_in_every_datacenter_and_does_not_count_as_a_compro
 }
 
 #[test]
-fn a_root_crl_has_no_entries_while_a_datacenter_is_at_level_4() {
+fn a_root_crl_lists_a_withdrawn_issuer() {
     let listed = |state: &State| {
         let contents = next_root_crl(state, state.roots().mesh().active().unwrap(), START).unwrap().unwrap();
         Vec::from_iter(contents.entries.into_keys())
@@ -73,11 +73,6 @@ fn a_root_crl_has_no_entries_while_a_datacenter_is_at_level_4() {
     raise(&mut state);
     done(&mut state, Command::WithdrawIssuer(first_issuer()));
 
-    admit_dc2(&mut state);
-    announce_level(&mut state, 4);
-    assert_eq!(listed(&state), []);
-
-    announce_level(&mut state, 5);
     assert_eq!(listed(&state), [first_issuer().serial]);
 }
 

@@ -4,7 +4,7 @@ use std::{num::NonZeroU16, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Intention, Party};
+use super::{Action, Effect, Intention, Party};
 use crate::spiffe::{Name, service_name};
 
 /// One port of a service. The name is in lowercase, because destinations are case-insensitive.
@@ -83,6 +83,11 @@ impl Intention {
     /// Returns whether the intention applies to connections to `port`, given that it applies to their service.
     pub(super) fn covers_port(&self, port: Option<NonZeroU16>) -> bool {
         self.destination.port().is_none_or(|own| port == Some(own))
+    }
+
+    /// Returns whether the intention names a port, and can deny a connection or a request.
+    pub fn restricts_port(&self) -> bool {
+        self.destination.port().is_some() && (self.effect != Effect::Action(Action::Allow) || self.jwt.is_some())
     }
 }
 

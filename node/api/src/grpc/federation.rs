@@ -132,7 +132,7 @@ impl FederationService {
     ) -> Result<Response<JoinFederationResponse>, Status> {
         let request = request.into_inner();
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
-        let state = self.authenticate(&request.secret, &request.datacenter).await?;
+        self.authenticate(&request.secret, &request.datacenter).await?;
         check_level(&request.datacenter, FeatureLevel(request.feature_level))?;
 
         let admit = AdmitDatacenter {

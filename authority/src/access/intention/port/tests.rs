@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::access::intention::{
-    Action, DefaultPolicy, Intentions, Source, SourceDraft, decide, parse_destination_param, parse_source_param,
+    DefaultPolicy, Intentions, Source, SourceDraft, decide, parse_destination_param, parse_source_param,
 };
 
 fn name(text: &str) -> Name {
