@@ -1,4 +1,4 @@
-//! Checks that the OpenAPI description only adds to the released ones, so that existing clients keep working.
+//! Checks that the OpenAPI description only adds to the released one, so that existing clients keep working.
 //!
 //! A request may accept more than before, and a response may have more fields. Prose can change. Every other difference
 //! is reported, including one in a keyword that has no rule here. Operation IDs, tags and schema names must stay,
@@ -10,13 +10,11 @@ use carrack_api::http::openapi;
 use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 
-/// The response of release 0.4.0 to `GET /v1/carrack/openapi.json`.
-const LEVEL_4: &[u8] = include_bytes!("../../stored/openapi-4.json.gz");
-/// The response of release 0.5.0.
-const LEVEL_5: &[u8] = include_bytes!("../../stored/openapi-5.json.gz");
+/// The response of release 0.6.0 to `GET /v1/carrack/openapi.json`.
+const RELEASED: &[u8] = include_bytes!("../../stored/openapi-6.json.gz");
 
-fn released_description(compressed: &[u8]) -> Value {
-    serde_json::from_reader(GzDecoder::new(compressed)).expect("the released description is not compressed JSON")
+fn released_description() -> Value {
+    serde_json::from_reader(GzDecoder::new(RELEASED)).expect("the released description is not compressed JSON")
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -175,13 +173,9 @@ fn breaking_changes(released: &Value, current: &Value) -> Vec<String> {
 }
 
 #[test]
-fn the_description_only_adds_to_the_released_ones() {
-    let current = openapi::document();
-
-    for (version, compressed) in [("0.4.0", LEVEL_4), ("0.5.0", LEVEL_5)] {
-        let changes = breaking_changes(&released_description(compressed), &current);
-        assert!(changes.is_empty(), "these changes break clients of release {version}:\n{}", changes.join("\n"));
-    }
+fn the_description_only_adds_to_the_released_one() {
+    let changes = breaking_changes(&released_description(), &openapi::document());
+    assert!(changes.is_empty(), "these changes break clients of release 0.6.0:\n{}", changes.join("\n"));
 }
 
 const OPERATION: &str = "/paths/~1v1~1carrack~1sign/put";
@@ -200,7 +194,7 @@ fn breaking_changes_of_edit(released: &Value, pointer: &str, key: &str, value: V
 
 #[test]
 fn breaking_changes_are_reported() {
-    let released = released_description(LEVEL_4);
+    let released = released_description();
     let parameter = released.pointer(PARAMETER).unwrap();
 
     for (pointer, key, value) in [
@@ -228,7 +222,7 @@ fn breaking_changes_are_reported() {
 
 #[test]
 fn additions_and_new_prose_are_accepted() {
-    let released = released_description(LEVEL_4);
+    let released = released_description();
     let parameter = released.pointer(PARAMETER).unwrap();
 
     for (pointer, key, value) in [
