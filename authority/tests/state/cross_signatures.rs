@@ -62,7 +62,6 @@ fn a_revocation_from_before_the_upgrade_is_reported_and_removes_no_root() {
         roots.retain(|root| state.has_root_warning(root, RootWarning::UnknownCrossSignatures));
         Vec::from_iter(roots.iter().map(|root| root.material.id))
     };
-    assert_eq!(reported(&state), [key_id("root 1")]);
 
     raise(&mut state);
     assert_eq!(reported(&state), [key_id("root 1")]);

@@ -18,11 +18,10 @@ fn is_due(state: &State) -> bool {
 }
 
 #[test]
-fn a_key_is_due_from_level_2_and_then_twice_per_signing_period() {
+fn a_key_is_due_at_once_and_then_twice_per_signing_period() {
     let mut state = issuing();
-    assert!(!is_due(&state));
-
     raise(&mut state);
+
     let mut published_at = Vec::new();
     for hour in 0..24 * 28 {
         assert_eq!(propose(&mut state, START.plus(HOUR * hour), Command::SetHalt { halted: false }), Outcome::Done);

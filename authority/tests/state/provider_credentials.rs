@@ -349,12 +349,14 @@ fn a_dismissal_at_level_5_of_a_revocation_from_before_the_switchover_survives_th
     done(&mut dc1, Command::CloseCompromise { datacenter: name("dc1"), node: NodeId(2) });
 
     switch_over(&mut dc1, &mut dc2, &mut dc3);
-    assert_eq!(exposed_roots(&dc2).len(), 1);
+    let mut undismissed = dc2.clone();
+    raise(&mut undismissed);
+    assert_eq!(exposed_roots(&undismissed).len(), 1);
 
     done(&mut dc2, DISMISS);
+    raise(&mut dc2);
     assert_eq!(exposed_roots(&dc2), []);
 
-    raise(&mut dc2);
     replace_root(&mut dc2, "root 2");
     assert_eq!(exposed_roots(&dc2), []);
 }

@@ -7,7 +7,7 @@ use carrack_authority::{
 };
 
 use super::*;
-use crate::{rotations::done, scenario::outcome_code};
+use crate::scenario::outcome_code;
 
 #[test]
 fn the_catalog_needs_feature_level_5() {
@@ -17,9 +17,6 @@ fn the_catalog_needs_feature_level_5() {
 
     let command = Command::UpdateInstances(vec![update(&state, "n1", [put(native("web", 443))])]);
     assert_eq!(outcome_code(&propose(&mut state, START, command)), "level_too_low");
-
-    let leave = state.cluster().retirement_command(state.cluster().agent(&name("n1")).unwrap());
-    done(&mut state, leave);
 }
 
 #[test]
