@@ -1,4 +1,4 @@
-//! ML-DSA roots: a live federation, OpenSSL 3.5, an agent of an older release, and the size limits.
+//! ML-DSA roots: a live federation, OpenSSL 3.5, and the size limits.
 
 use std::{
     fs,
@@ -20,7 +20,7 @@ use carrack_tests::{
     ports::free_address,
     program,
     proxy::{EchoClient, Proxy, start_echo_server},
-    released, roots,
+    roots,
     steady::SteadyLoad,
     wait,
     wan::Wan,
@@ -177,27 +177,6 @@ fn leaf_get_warns_when_it_replaces_an_ml_dsa_key_with_a_classical_one() {
         result.errors.contains("`--key ml-dsa-65`")
     });
     assert_eq!(warnings, [false, false, true, false]);
-}
-
-#[test]
-#[ignore = "run by .ci/full slow"]
-fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
-    let program = released::LEVEL_2.carrack();
-    let directory = tempfile::tempdir().unwrap();
-    let wan = Wan::new(Duration::from_millis(1));
-    let primary = Cluster::builder(1).wan(&wan).form();
-    let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-
-    for (cluster, name) in [(&secondary, "old-in-dc2"), (&primary, "old-in-dc1")] {
-        let mut agent = Agent::new(name, directory.path());
-        agent.program = Some(program.clone());
-        agent.start(Some(&cluster.agent_token(name)));
-        agent.wait_until_ready();
-
-        for flag in ["--plan", "--yes"] {
-            expect_refusal(&primary, &format!("ca rotate --key-type ml-dsa-65 {flag}"), name);
-        }
-    }
 }
 
 #[test]

@@ -72,9 +72,9 @@ impl MemberRecordTask {
         let now = self.replica.cluster_time();
 
         match own_record(state, self.node, now, &self.addresses, self.replica.supported_level()) {
-            OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(state, false).await,
+            OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(false).await,
             OwnRecordStep::UpToDate { .. } if self.has_outdated_names(state)? => {
-                let step = self.request_certificate(state, true).await?;
+                let step = self.request_certificate(true).await?;
                 *self.renamed_at.lock() = Some(state.cluster().feature_level());
                 Ok(step)
             }
@@ -86,7 +86,7 @@ impl MemberRecordTask {
                 self.propose(Command::AnnounceServer { node: self.node, addresses, supports }).await
             }
             OwnRecordStep::RequestCertificate => {
-                self.request_certificate(state, !is_key_gone && keeps_key(state, self.node, now)).await
+                self.request_certificate(!is_key_gone && keeps_key(state, self.node, now)).await
             }
         }
     }
@@ -109,7 +109,7 @@ impl MemberRecordTask {
         Ok(!has_same_dns_names || !has_same_ips)
     }
 
-    async fn request_certificate(&self, state: &State, keeps_key: bool) -> Result<Step, StepError> {
+    async fn request_certificate(&self, keeps_key: bool) -> Result<Step, StepError> {
         let current = if keeps_key { self.keys.server()? } else { None };
         let key = match current {
             Some(credential) => credential.key,

@@ -80,7 +80,7 @@ fn next_revocations(state: &State, now: Timestamp) -> Result<Vec<Revocation>, St
 
     let capacity = state.revocation().unreserved_capacity();
     if capacity == 0 {
-        return Err(reserve_reached(state, revocations.len()).into());
+        return Err(reserve_reached(revocations.len()).into());
     }
     revocations.truncate(capacity);
     Ok(revocations)

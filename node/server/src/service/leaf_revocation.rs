@@ -159,7 +159,7 @@ async fn propose_in_batches(session: &dyn Session, revocations: &[Revocation]) -
     while !remaining.is_empty() {
         let capacity = if may_use_reserve { remaining.len() } else { applied.state.revocation().unreserved_capacity() };
         if capacity == 0 {
-            return Err(reserve_reached(&applied.state, remaining.len()).into());
+            return Err(reserve_reached(remaining.len()).into());
         }
 
         let (batch, rest) = remaining.split_at(remaining.len().min(capacity).min(REVOCATIONS_PER_BATCH_MAX));
@@ -171,7 +171,7 @@ async fn propose_in_batches(session: &dyn Session, revocations: &[Revocation]) -
     Ok(())
 }
 
-pub(crate) fn reserve_reached(state: &State, unrevoked: usize) -> Rejection {
+pub(crate) fn reserve_reached(unrevoked: usize) -> Rejection {
     let what = format!(
         "at least {unrevoked} matching certificates are NOT revoked. Delete their token, and find their issuers with \
          `carrack leaf list --format json`. {}. The rest of the revocation table is reserved for single certificates, \

@@ -15,7 +15,6 @@ use carrack_client::{
     ca::{IssuanceEntry, IssuanceLogPage},
     endpoints::READ_ISSUANCE_LOG,
 };
-use carrack_ports::WallClock;
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
 

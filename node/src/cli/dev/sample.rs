@@ -110,8 +110,7 @@ impl Dev {
     /// Creates an intention from `source` to the sample service, by running `carrack intention create`.
     async fn create_intention(&self, source: &str, allow: bool, token: &str) -> Result<(), DevError> {
         let pair = PairArgs { source: source.into(), destination: SERVICE.into() };
-        let arguments =
-            CreateArgs { pair, allow, deny: !allow, permissions: None, description: String::new(), force: false };
+        let arguments = CreateArgs { pair, allow, deny: !allow, permissions: None, description: String::new() };
 
         let client = self.client(0, Some(token))?;
         let mut discarded = std::io::sink();

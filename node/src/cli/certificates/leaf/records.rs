@@ -18,7 +18,6 @@ use super::enforcement::Enforcement;
 use crate::cli::{
     access::namespace::scope::{ServiceArg, is_identity_in_selected_namespace, outside_namespace},
     ca::confirmation::{Change, Confirmation},
-    certificates::issuance,
     client::{Client, split_page},
     error::CliError,
     id_prefixes::is_prefix,
