@@ -263,8 +263,8 @@ async fn an_old_primary_is_refused_and_blocks_the_upgrade_until_it_is_upgraded()
     old.shutdown().await;
     dc1.nodes[0].start(StartMode::Restart).await?;
     dc1.leader().await?;
-    let created =
-        send(&dc1.nodes[0].client().with_token(&token), "PUT", "/v1/acl/policy", Some(json!({ "Name": "new" })));
+    let primary = dc1.nodes[0].client().with_token(&token);
+    let created = send(&primary, "PUT", "/v1/acl/policy", Some(json!({ "Name": "new" })));
     assert_eq!(created.await?.status, 200);
 
     until("dc2 replicates again", || {
