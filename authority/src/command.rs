@@ -684,4 +684,7 @@ pub enum Command {
     /// Records the other datacenters in the order of their round-trip times.
     OrderDatacenters(Vec<Name>),
     ChangeAgentSettings(Box<SettingsChange>),
+    /// Sets feature level 7, although a server does not support it or a switchover has frozen the writes. A server with
+    /// an older release exits instead of applying this command.
+    ForceFeatureLevel,
 }

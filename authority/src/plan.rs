@@ -6,6 +6,7 @@ pub mod compromise;
 pub mod crl;
 pub mod initialize;
 pub mod jwt_key;
+pub mod level_migration;
 pub mod members;
 pub mod merge_intentions;
 pub mod namespaces;

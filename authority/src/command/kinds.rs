@@ -232,6 +232,7 @@ impl Command {
             | Self::RecordClocks { .. }
             | Self::ExtendLogins { .. }
             | Self::EndHandbackHold
+            | Self::ForceFeatureLevel
             | Self::ReplicateFromPrimary(_) => false,
         }
     }

@@ -185,4 +185,5 @@ command_kinds! {
     Command::PutExtendedQuery(..),
     Command::OrderDatacenters(..),
     Command::ChangeAgentSettings(..),
+    Command::ForceFeatureLevel,
 }

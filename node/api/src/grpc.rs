@@ -12,6 +12,8 @@ mod peer_traffic;
 
 use std::{sync::Arc, time::Duration};
 
+use axum::middleware::{Next, from_fn};
+use carrack_authority::id::FeatureLevel;
 use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
@@ -20,9 +22,11 @@ use carrack_proto::{
     },
     traffic::peer_traffic_server::PeerTrafficServer,
 };
+use carrack_raft::Replica;
 use carrack_server::{context::ServerContext, federation::wan::WAN_MESSAGE_BYTES_MAX};
+use tokio::sync::watch;
 use tonic::{
-    Request,
+    Request, Status,
     service::{Routes, interceptor::InterceptedService},
     transport::Server,
 };
@@ -54,6 +58,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 const RAFT_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of any request. The slowest request is a join, which waits for the leader to sign a certificate.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The RPC with which servers find each other's addresses.
+const FIND_PATH: &str = "/carrack.server.v1.Cluster/Find";
 
 /// Returns a gRPC server with the connection limits and the request timeout.
 pub fn limited_server() -> Server {
@@ -111,6 +117,24 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
         .add_service(peer_calls.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(peer_traffic.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(calls)
+}
+
+/// Refuses every request except for peer discovery, until the datacenter has raised its feature level. Clients retry at
+/// another server.
+pub fn hold_until_migrated(routes: Routes, replica: Replica, progress: watch::Receiver<String>) -> Routes {
+    let hold = from_fn(move |request: axum::extract::Request, next: Next| {
+        let is_migrated = replica.state().state.cluster().supports(FeatureLevel::OLDEST);
+        let is_served = is_migrated || request.uri().path() == FIND_PATH;
+        let refusal = (!is_served).then(|| format!("this server is starting: {}", *progress.borrow()));
+
+        async move {
+            match refusal {
+                Some(reason) => Status::unavailable(reason).into_http(),
+                None => next.run(request).await,
+            }
+        }
+    });
+    Routes::from(routes.into_axum_router().layer(hold))
 }
 
 #[cfg(test)]

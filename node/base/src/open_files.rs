@@ -37,6 +37,7 @@ pub struct FdQuota {
 }
 
 /// The file descriptor quotas of a server's listeners.
+#[derive(Clone)]
 pub struct ListenerFdQuotas {
     /// The quota of the Raft listener, which serves the other servers in this datacenter.
     pub raft: FdQuota,

@@ -6,6 +6,7 @@ pub mod discovery;
 pub mod disk_reserve;
 pub mod leaderless;
 pub mod leadership_transfer;
+pub mod level_migration;
 pub mod member_record;
 pub mod peer_calls;
 pub(crate) mod peer_dialer;

@@ -22,9 +22,18 @@ use tokio::{
 use uuid::Uuid;
 
 use crate::{
-    acme::AcmeService, agent_feed::AgentFeedContext, audit::AuditLog, backup::Backups, cluster::ClusterContext,
-    federation::FederationContext, https_certificate::HttpsCertificate, issuance::IssuanceContext,
-    key_encryption::KeyEncryption, service::login::LoginContext, settings::Settings, status::StatusContext,
+    acme::AcmeService,
+    agent_feed::AgentFeedContext,
+    audit::AuditLog,
+    backup::Backups,
+    cluster::{ClusterContext, level_migration},
+    federation::FederationContext,
+    https_certificate::HttpsCertificate,
+    issuance::IssuanceContext,
+    key_encryption::KeyEncryption,
+    service::login::LoginContext,
+    settings::Settings,
+    status::StatusContext,
 };
 
 /// The timeout of each attempt to catch up after the start, and the delay before the next one.
@@ -130,6 +139,10 @@ impl ServerContext {
 
         if !self.cluster.has_caught_up.load(Ordering::Acquire) {
             self.replica.read_linearizable(deadline).await?;
+            // This server has joined an older datacenter, and is about to exit.
+            if level_migration::is_needed(&self.replica) {
+                return Err(ReadError::NoLeader);
+            }
             self.cluster.has_caught_up.store(true, Ordering::Release);
         }
         Ok(())

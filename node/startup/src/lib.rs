@@ -2,8 +2,8 @@
 //! The other crates provide components that do not depend on the whole.
 //!
 //! Start reading at `start.rs`. A server opens its data directory and its key store, and determines its identity
-//! (`identity.rs`, `formation.rs`). It then binds its listeners (`listeners.rs`), opens the Raft log, starts serving,
-//! and spawns its background tasks (`tasks.rs`). `server.rs` has the shutdown sequence.
+//! (`identity.rs`, `formation.rs`). It then binds its listeners (`listeners.rs`), opens the Raft log, migrates old data
+//! (`migration.rs`), starts serving, and spawns its background tasks (`tasks.rs`). `server.rs` has the shutdown sequence.
 
 mod agent;
 mod configured_files;
@@ -15,6 +15,7 @@ mod initial_setup;
 mod injection;
 mod key_store;
 mod listeners;
+mod migration;
 mod monitoring_server;
 mod other_servers;
 mod recorded_addresses;

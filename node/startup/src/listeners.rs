@@ -52,11 +52,16 @@ pub struct ListenError {
     pub source: io::Error,
 }
 
-/// The listeners of a server, bound but not yet served.
-pub(super) struct BoundListeners {
+/// The listeners through which the servers of a datacenter reach each other, bound but not yet served.
+pub(super) struct PeerListeners {
     raft: Box<dyn Listen>,
-    wan: Option<Box<dyn Listen>>,
     grpc: Box<dyn Listen>,
+    quotas: ListenerFdQuotas,
+}
+
+/// The other listeners of a server, bound but not yet served.
+pub(super) struct ClientListeners {
+    wan: Option<Box<dyn Listen>>,
     http: Option<Box<dyn Listen>>,
     https: Option<Box<dyn Listen>>,
     metrics: Option<Box<dyn Listen>>,
@@ -75,19 +80,63 @@ pub(super) struct BoundListeners {
 
 pub(super) type AcceptedConnections = ReceiverStream<io::Result<Connection<BoxedStream>>>;
 
-impl BoundListeners {
+/// Divides the open files among the configured listeners.
+pub(super) fn fd_quotas(listen: &config::Listen, open_files: OpenFileLimit) -> ListenerFdQuotas {
+    let optional = [listen.linkerd, listen.istio, listen.bundle].into_iter().flatten().count();
+    open_files.for_ports(STANDARD_LISTENER_COUNT + optional)
+}
+
+impl PeerListeners {
+    pub(super) async fn bind(
+        network: &dyn Network,
+        listen: &config::Listen,
+        quotas: ListenerFdQuotas,
+    ) -> Result<Self, ListenError> {
+        Ok(Self {
+            raft: bind(network, Port::Raft, listen.raft).await?,
+            grpc: bind(network, Port::Grpc, listen.grpc).await?,
+            quotas,
+        })
+    }
+
+    /// Spawns the tasks that serve Raft and the gRPC services in `routes` until `stop` is signaled.
+    pub(super) fn serve(
+        self,
+        context: &Arc<ServerContext>,
+        transport: &Arc<Transport>,
+        clock: &TlsClock,
+        routes: Routes,
+        stop: &StopSignals,
+        tasks: &mut ServerTasks,
+    ) {
+        let ServerTasks { all_but_raft: tasks, raft_port } = tasks;
+        let metrics = &context.metrics;
+        let identity = &transport.identity;
+
+        let trust = transport.trust.clone();
+        let taps = transport.taps.clone();
+        let acceptor =
+            Acceptor::members(identity.clone(), trust, clock.clone(), ConnectionLimits::RAFT, metrics.clone(), taps);
+        let accepted = accept(acceptor.with_fd_quota(self.quotas.raft), self.raft, raft_port);
+        raft_port.spawn(serve_raft(context.clone(), accepted, stop.raft_port.subscribe()));
+
+        let acceptor = Acceptor::agents(identity.clone(), clock, ConnectionLimits::RPC, metrics.clone());
+        let accepted = accept(acceptor.with_fd_quota(self.quotas.other), self.grpc, tasks);
+        tasks.spawn(serve_routes(routes, Port::Grpc, accepted, stop.all_but_raft.subscribe()));
+    }
+}
+
+impl ClientListeners {
     /// Binds every configured listener except the early ones. The error names the first one that fails.
     pub(super) async fn bind(
         network: &dyn Network,
         listen: &config::Listen,
-        open_files: OpenFileLimit,
+        quotas: ListenerFdQuotas,
         https_identity: Option<Arc<ServerIdentity>>,
         https_accepts_tls12: bool,
         injection: Option<carrack_inject::Settings>,
     ) -> Result<Self, ListenError> {
         Ok(Self {
-            raft: bind(network, Port::Raft, listen.raft).await?,
-            grpc: bind(network, Port::Grpc, listen.grpc).await?,
             wan: bind_optional(network, Port::Wan, listen.wan).await?,
             http: None,
             https: bind_optional(network, Port::Https, listen.https).await?,
@@ -95,9 +144,7 @@ impl BoundListeners {
             linkerd: bind_optional(network, Port::Linkerd, listen.linkerd).await?,
             istio: bind_optional(network, Port::Istio, listen.istio).await?,
             bundle: bind_optional(network, Port::Bundle, listen.bundle).await?,
-            quotas: open_files.for_ports(
-                STANDARD_LISTENER_COUNT + [listen.linkerd, listen.istio, listen.bundle].into_iter().flatten().count(),
-            ),
+            quotas,
             http_connections: listen.http_connections,
             https_address: listen.https,
             https_identity,
@@ -117,39 +164,26 @@ impl BoundListeners {
         }
     }
 
-    /// Spawns the tasks that serve every listener until `stop` is signaled.
+    /// Spawns the tasks that serve every listener until the server stops.
     pub(super) fn serve(
         self,
         context: &Arc<ServerContext>,
         transport: &Arc<Transport>,
         clock: &TlsClock,
         wan: WanService,
-        stop: &StopSignals,
-        tasks: &mut ServerTasks,
+        api_state: Arc<http::ApiState>,
+        tasks: &mut JoinSet<()>,
     ) {
-        let ListenerFdQuotas { raft: raft_quota, other: quota } = self.quotas;
+        let quota = self.quotas.other;
         let http_connections = self.http_connections;
-        let stopped = stop.all_but_raft.subscribe();
-        let ServerTasks { all_but_raft: tasks, raft_port } = tasks;
+        let stopped = context.stopped.clone();
         let metrics = &context.metrics;
         let identity = &transport.identity;
-        let trust = &transport.trust;
-
-        let limits = ConnectionLimits::RAFT;
-        let taps = transport.taps.clone();
-        let acceptor =
-            Acceptor::members(identity.clone(), trust.clone(), clock.clone(), limits, metrics.clone(), taps.clone());
-        let accepted = accept(acceptor.with_fd_quota(raft_quota), self.raft, raft_port);
-        raft_port.spawn(serve_raft(context.clone(), accepted, stop.raft_port.subscribe()));
-
-        let acceptor = Acceptor::agents(identity.clone(), clock, ConnectionLimits::RPC, metrics.clone());
-        let accepted = accept(acceptor.with_fd_quota(quota.clone()), self.grpc, tasks);
-        let api_state = http::ApiState::new(context.clone());
-        tasks.spawn(serve_routes(grpc::routes(context, &api_state), Port::Grpc, accepted, stopped.clone()));
 
         if let Some(listener) = self.wan {
             let trust = transport.wan_trust.clone();
             let metrics = metrics.clone();
+            let taps = transport.taps.clone();
             let acceptor = Acceptor::wan(identity.clone(), trust, clock.clone(), ConnectionLimits::WAN, metrics, taps);
             let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             tasks.spawn(serve_wan(context.clone(), wan, api_state.clone(), accepted, stopped.clone()));

@@ -6,13 +6,18 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
-use carrack_api::wan::{WanParts, WanService};
+use carrack_api::{
+    grpc,
+    http::ApiState,
+    wan::{WanParts, WanService},
+};
 use carrack_authority::{cluster::member::Addresses, id::Revision};
 use carrack_base::{
     config::Config,
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     keys::{pool::SigningPool, server_keys::ServerKeys},
     log,
+    open_files::ListenerFdQuotas,
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::{clock::TlsClock, wan_dialer::WanDialer},
 };
@@ -37,7 +42,7 @@ use carrack_server::{
     audit::{AuditLog, AuditPorts, objects},
     backup::Backups,
     cluster::{
-        ClusterContext, discovery::PeerDiscovery, peer_health::PeerHealth, rollback::PendingRollback,
+        ClusterContext, discovery::PeerDiscovery, level_migration, peer_health::PeerHealth, rollback::PendingRollback,
         transport::Transport,
     },
     context::{ServerContext, ServerIdentityInfo},
@@ -70,7 +75,8 @@ use super::{
     early_listeners::EarlyListeners,
     formation::PrimaryToken,
     injection, key_store,
-    listeners::BoundListeners,
+    listeners::{ClientListeners, ListenError, PeerListeners, fd_quotas},
+    migration::{self, exit_if_needed_after_joining},
     other_servers, recorded_addresses,
     server::{Server, ServerTasks, StopSignals},
     start_error::StartError,
@@ -192,25 +198,17 @@ impl ServerBuilder {
         TlsClock::new(move || wall_clock.now())
     }
 
-    /// Binds the listeners, opens the log, starts serving and starts the tasks, in this order. Binding comes first so
-    /// that a port conflict leaves the data directory unchanged.
+    /// Binds the listeners, opens the log, migrates old data, starts serving and starts the tasks, in this order. Binding
+    /// comes first so that a port conflict leaves the data directory unchanged.
     async fn run(
         mut self,
         data: Arc<DataDirectory>,
         identity: NodeIdentity,
         early: EarlyListeners,
     ) -> Result<Server, StartError> {
-        let network = &*self.ports.network;
-        let https = self.https.as_ref().map(|https| https.identity.clone());
-        let mut bound = BoundListeners::bind(
-            network,
-            &self.config.listen,
-            self.ports.open_files,
-            https,
-            self.config.https.accepts_tls12,
-            self.injection.take(),
-        )
-        .await?;
+        let quotas = fd_quotas(&self.config.listen, self.ports.open_files);
+        let peer_listeners = PeerListeners::bind(&*self.ports.network, &self.config.listen, quotas.clone()).await?;
+        let mut client_listeners = self.bind_client_listeners(&quotas).await?;
 
         let is_first_start = data.contents()? != DirectoryState::Initialised(Box::new(identity.clone()));
         let opened = self.open(identity, data.clone(), is_first_start).await?;
@@ -221,7 +219,6 @@ impl ServerBuilder {
 
         self.update_stored_federation_token()?;
         let primary = self.fetch_primary(&opened.replica.state().state).await?;
-        bound.take_over(early).await;
 
         let stop = StopSignals { all_but_raft: watch::Sender::new(false), raft_port: watch::Sender::new(false) };
         let (secondary, secondary_receiver) = watch::channel(None);
@@ -238,9 +235,32 @@ impl ServerBuilder {
         context.replica.set_agent_registry(context.agent_feed.agents.clone());
 
         let mut tasks = ServerTasks::default();
+        let clock = opened.clock.tls();
+        let api_state = ApiState::new(context.clone());
+        let routes = grpc::routes(&context, &api_state);
+        let is_empty = context.replica.state().state.cluster().identity().is_none();
+
+        if level_migration::is_needed(&context.replica) {
+            let routes = grpc::hold_until_migrated(routes, context.replica.clone(), self.progress.subscribe());
+            peer_listeners.serve(&context, &opened.transport, &clock, routes, &stop, &mut tasks);
+
+            // The migration may wait for an operator. A closed port sends clients to another server at once.
+            drop(client_listeners);
+            migration::run(&context, &opened.transport, &self.progress).await;
+            client_listeners = self.bind_client_listeners(&quotas).await?;
+        } else {
+            peer_listeners.serve(&context, &opened.transport, &clock, routes, &stop, &mut tasks);
+        }
+        if is_empty {
+            let replica = context.replica.clone();
+            let check = exit_if_needed_after_joining(replica, self.ports.fatal.clone(), context.stopped.clone());
+            tasks.all_but_raft.spawn(check);
+        }
+
         let log = self.log(&context);
         let wan = self.wan_service(&context, &log);
-        bound.serve(&context, &opened.transport, &opened.clock.tls(), wan, &stop, &mut tasks);
+        client_listeners.take_over(early).await;
+        client_listeners.serve(&context, &opened.transport, &clock, wan, api_state, &mut tasks.all_but_raft);
 
         if context.identity.node == FIRST_NODE && !context.replica.is_initialized().await? {
             context.replica.initialize(&self.config.advertise.raft.to_string()).await?;
@@ -259,6 +279,18 @@ impl ServerBuilder {
         }
 
         Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
+    }
+
+    async fn bind_client_listeners(&self, quotas: &ListenerFdQuotas) -> Result<ClientListeners, ListenError> {
+        ClientListeners::bind(
+            &*self.ports.network,
+            &self.config.listen,
+            quotas.clone(),
+            self.https.as_ref().map(|https| https.identity.clone()),
+            self.config.https.accepts_tls12,
+            self.injection.clone(),
+        )
+        .await
     }
 
     /// Opens the Raft log and the state, and sets up the peer transport with this server's certificate.

@@ -49,6 +49,7 @@ impl State {
             Command::UpdateInstances(updates) => updates.iter().any(|update| self.catalog.adds_instance(update)),
             Command::Bootstrap(_)
             | Command::RaiseFeatureLevel { .. }
+            | Command::ForceFeatureLevel
             | Command::CreateJoinToken(_)
             | Command::AdmitServer(_)
             | Command::AnnounceServer { .. }

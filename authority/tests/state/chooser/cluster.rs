@@ -5,6 +5,7 @@ use std::time::Duration;
 use carrack_authority::{
     Command, State,
     id::{FeatureLevel, NodeId},
+    levels::FORCED_LEVEL,
     time::Timestamp,
 };
 use uuid::Uuid;
@@ -47,6 +48,9 @@ impl Chooser<'_> {
     }
 
     fn upgrade(&mut self, state: &State) -> Command {
+        if self.level_max >= FORCED_LEVEL && self.once_in(16) {
+            return Command::ForceFeatureLevel;
+        }
         if state.cluster().member(self.leader).is_some_and(|leader| leader.supports < self.level_max)
             && !self.once_in(4)
         {
