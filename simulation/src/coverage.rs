@@ -107,6 +107,8 @@ coverage_points! {
     LoginRefused = "a login that Kubernetes did not validate was rejected",
     /// Every server of a datacenter was upgraded, and the feature level was raised.
     Upgraded = "a datacenter was upgraded under load",
+    /// Two servers raised the level of old data while the third was lost.
+    LevelForced = "a majority forced the feature level",
     /// An attacker forged a server certificate with the key of a former server CA root, and was rejected.
     FormerServerRootRefused = "a server certificate from a former root was rejected",
     /// Leadership was transferred on request.

@@ -6,6 +6,7 @@ pub mod composed;
 pub(crate) mod configuration;
 mod discovery;
 pub(crate) mod http;
+pub(crate) mod old_data;
 mod pod_agents;
 pub(crate) mod ports;
 mod proxies;
@@ -257,6 +258,9 @@ impl Scenario {
         if configuration::SEEDS.contains(&seed) {
             return scenario.with_configuration();
         }
+        if old_data::SEEDS.contains(&seed) {
+            return scenario.with_old_data();
+        }
         if proxies::is_proxy_seed(seed) {
             return scenario.with_proxies();
         }
@@ -322,6 +326,7 @@ impl Scenario {
             || self.has_http
             || self.has_ports
             || self.has_configuration
+            || self.old_level().is_some()
     }
 
     /// Returns whether the takeover invariants are checked instead of those of Raft and the state machine.

@@ -473,6 +473,9 @@ fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc
         if scenario.starts_with_previous_release(datacenter) {
             server.install(FeatureLevel::OLDEST);
         }
+        if let Some(level) = scenario.old_level() {
+            server.install(level);
+        }
         (host, Arc::new(server))
     });
     servers.collect()

@@ -17,7 +17,7 @@ use super::{
     summary::Summary,
 };
 use crate::{
-    scenario::{composed, configuration, http, ports, takeover::SEEDS_PER_BLOCK, transparent},
+    scenario::{composed, configuration, http, old_data, ports, takeover::SEEDS_PER_BLOCK, transparent},
     world::{Report, shared::Violation},
 };
 
@@ -139,6 +139,15 @@ pub(super) struct RunArgs {
         ]
     )]
     configuration: bool,
+    /// Start at a random seed that upgrades data of an old feature level
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "from", "regressions", "takeovers", "proxies", "absences", "switchovers", "discovery", "pod_agents",
+            "sign_ins", "composed", "offboarding", "http", "ports", "transparent", "configuration",
+        ]
+    )]
+    old_data: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -187,6 +196,7 @@ impl RunArgs {
             }
             None if self.http => http::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
             None if self.configuration => configuration::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
+            None if self.old_data => old_data::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
             None if self.ports => ports::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
             None if self.transparent => transparent::SEEDS.start + SysRng.try_next_u64()? % (SEEDS_PER_BLOCK / 2),
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,

@@ -52,7 +52,11 @@ pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     if operator.shared.scenario.forms_by_join_secret() {
         scripted::form_by_join_secret(&mut operator).await;
     }
-    operator.form().await?;
+    if operator.shared.scenario.old_level().is_some() {
+        scripted::old_data::form_at_old_level(&mut operator).await?;
+    } else {
+        operator.form().await?;
+    }
 
     if operator.shared.scenario.is_scripted() {
         return scripted::run(operator).await;
@@ -75,18 +79,7 @@ impl Operator {
 
     async fn form(&mut self) -> turmoil::Result {
         let first = self.wait_for_first_server(PRIMARY).await?;
-
-        // The operator is on another host, so it needs the bootstrap secret from the first server's data directory.
-        let secret = first.disk.files("root").read(carrack_base::data_directory::BOOTSTRAP_SECRET)?;
-        self.clients[PRIMARY].set_bootstrap_secret(secret);
-        let response = self.clients[PRIMARY].call(&first.host, put("/v1/acl/bootstrap", None)).await?;
-        self.clients[PRIMARY].set_bootstrap_secret(None);
-
-        let secret =
-            response.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", response.text()))?.to_owned();
-        self.shared.observe(Observation::Client(ClientEvent::secret("the operator's token", &secret)));
-        self.clients[PRIMARY].set_token(Some(secret.clone()));
-        self.shared.set_operator_token(secret);
+        self.bootstrap_acl(&first).await?;
         self.shared.workload_record().trust_domain =
             first.context().map(|context| context.identity.trust_domain.clone());
 
@@ -114,6 +107,21 @@ impl Operator {
 
         self.shared.workload_record().is_formed = true;
         self.shared.mark(CoveragePoint::Formed);
+        Ok(())
+    }
+
+    async fn bootstrap_acl(&mut self, first: &Server) -> turmoil::Result {
+        // The operator is on another host, so it needs the bootstrap secret from the first server's data directory.
+        let secret = first.disk.files("root").read(carrack_base::data_directory::BOOTSTRAP_SECRET)?;
+        self.clients[PRIMARY].set_bootstrap_secret(secret);
+        let response = self.clients[PRIMARY].call(&first.host, put("/v1/acl/bootstrap", None)).await?;
+        self.clients[PRIMARY].set_bootstrap_secret(None);
+
+        let secret =
+            response.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", response.text()))?.to_owned();
+        self.shared.observe(Observation::Client(ClientEvent::secret("the operator's token", &secret)));
+        self.clients[PRIMARY].set_token(Some(secret.clone()));
+        self.shared.set_operator_token(secret);
         Ok(())
     }
 

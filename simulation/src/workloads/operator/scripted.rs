@@ -5,7 +5,7 @@
 //! `discovery` deploys services that find each other in the catalog, and `pod_agents` starts and ends pods.
 //! `sign_ins` signs people in through an OpenID provider. `composed` combines the recovery procedures.
 //! `http` changes the HTTP rules that proxies enforce, and `ports` the intentions for ports.
-//! `configuration` changes agent settings and the distances between datacenters.
+//! `configuration` changes agent settings and the distances between datacenters. `old_data` upgrades data of old levels.
 
 mod absences;
 mod changes;
@@ -16,6 +16,7 @@ mod disasters;
 mod discovery;
 mod http;
 mod meshes;
+pub(super) mod old_data;
 mod pod_agents;
 mod ports;
 mod sign_ins;
@@ -110,6 +111,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         operator.run_with_ports().await
     } else if shared.scenario.has_configuration {
         operator.run_with_configuration().await
+    } else if shared.scenario.old_level().is_some() {
+        operator.run_with_old_data().await
     } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {
