@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use carrack_tests::released::LEVEL_5;
+use carrack_tests::released;
 
 use crate::packaging::{run, run_with_cluster};
 
@@ -39,7 +39,7 @@ fn a_label_gives_unmodified_pods_mtls_under_a_kubelet() {
 #[test]
 #[ignore = "run by .ci/full guest"]
 fn injected_pods_lose_no_request_while_the_released_chart_is_upgraded() {
-    let paths = [("RELEASED_CARRACK", LEVEL_5.carrack()), ("RELEASED_SOURCES", LEVEL_5.sources())];
+    let paths = [("RELEASED_CARRACK", released::carrack()), ("RELEASED_SOURCES", released::sources())];
     run_with_kubernetes("test_guest_injection_upgrade.py", &paths);
 }
 

@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use carrack_tests::{apiserver, binary, program, released::LEVEL_5};
+use carrack_tests::{apiserver, binary, program, released};
 
 pub(crate) const HELM: &str = "kubernetes-helm=4.2.0";
 
@@ -61,7 +61,14 @@ fn the_admission_webhook_injects_pods_of_a_real_api_server() {
 #[test]
 #[ignore = "run by .ci/full packaging"]
 fn unmodified_applications_get_mtls_from_a_label() {
-    run_with_cluster("test_transparent.py", &["--net"], &[("RELEASED_CARRACK", LEVEL_5.carrack())]);
+    run_with_cluster("test_transparent.py", &["--net"], &[("RELEASED_CARRACK", released::carrack())]);
+}
+
+#[test]
+#[ignore = "run by .ci/full packaging"]
+fn injected_pods_lose_no_request_while_the_chart_is_upgraded_and_rolled_back() {
+    let paths = [("RELEASED_CARRACK", released::carrack()), ("RELEASED_SOURCES", released::sources())];
+    run_with_cluster("test_upgrade.py", &["--net"], &paths);
 }
 
 #[test]

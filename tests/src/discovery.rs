@@ -7,7 +7,7 @@ use std::{
     collections::BTreeSet,
     io::{BufRead, BufReader},
     net::{SocketAddr, TcpStream},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -48,6 +48,15 @@ impl Datacenter {
     /// Panics if the agent does not start.
     #[track_caller]
     pub fn add_host(&self, node: &str, services: &[&str]) -> Host {
+        self.add_host_running(None, node, services)
+    }
+
+    /// Like [`Self::add_host`], with another binary for the agent. `None` selects the build under test.
+    ///
+    /// # Panics
+    /// Panics if the agent does not start.
+    #[track_caller]
+    pub fn add_host_running(&self, program: Option<&Path>, node: &str, services: &[&str]) -> Host {
         let selector = format!("unix.uid == {} and node.name == \"{node}\"", getuid().as_raw());
         for service in services {
             let rule = ["--method", "unix", "--selector", &selector, "--bind-type", "service", "--bind-name", service];
@@ -57,6 +66,7 @@ impl Datacenter {
         let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let socket = directory.path().join("agent.sock");
         let mut agent = Agent::new(node, directory.path());
+        agent.program = program.map(Path::to_owned);
         agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
         agent.start(Some(&self.cluster.agent_token(node)));
         agent.wait_until_ready();

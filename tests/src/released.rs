@@ -1,4 +1,4 @@
-//! The releases that users upgrade from, each built from its commit.
+//! The previous release, built from its commit. It is the only other release that this one communicates with.
 
 use std::{
     fs::{self, File},
@@ -11,56 +11,37 @@ use toml::Table;
 
 use crate::binary;
 
-/// The release with feature level 2. Upgrades from level 1 are tested with a saved data directory instead.
-pub const LEVEL_2: Release = Release { level: 2, commit: "1419eaff52aac59af04587128376cd037aa784ee" };
-/// Release 0.3.0, the last one without key encryption.
-pub const LEVEL_3: Release = Release { level: 3, commit: "d40470c9cd64dcc0d327c3ca31d242bde26d41b0" };
-/// Release 0.4.0, the last one without deltas of revocation lists.
-pub const LEVEL_4: Release = Release { level: 4, commit: "65ee528aa25a6175c233466eca1d2c23c7b6fb39" };
-/// The newest release, 0.5.0.
-pub const LEVEL_5: Release = Release { level: 5, commit: "7436bc23412f3d8ef561676a52c77a4e852f9d35" };
+/// The commit of release 0.6.0.
+const COMMIT: &str = "68f42e40ba7b39e6f2fa7463807575c4e22909f3";
 
-const SOURCES: &str = "sources";
-
-/// A released commit.
-#[derive(Clone, Copy, Debug)]
-pub struct Release {
-    /// The highest feature level that it supports.
-    pub level: u32,
-    commit: &'static str,
+/// Returns the path of the release's `carrack` binary, and builds it if necessary.
+///
+/// # Panics
+/// Panics if the build fails.
+pub fn carrack() -> PathBuf {
+    build().unwrap_or_else(|error| panic!("failed to build carrack at commit {COMMIT}: {error:#}"))
 }
 
-impl Release {
-    /// Returns the path of the release's `carrack` binary, and builds it if necessary.
-    ///
-    /// # Panics
-    /// Panics if the build fails.
-    pub fn carrack(self) -> PathBuf {
-        build(self.commit)
-            .unwrap_or_else(|error| panic!("failed to build carrack at commit {}: {error:#}", self.commit))
-    }
-
-    /// Returns the directory of the release's sources. It exists once [`Self::carrack`] has returned.
-    pub fn sources(self) -> PathBuf {
-        directory_of(self.commit).join(SOURCES)
-    }
+/// Returns the directory of the release's sources. It exists once [`carrack()`] has returned.
+pub fn sources() -> PathBuf {
+    directory().join("sources")
 }
 
-fn directory_of(commit: &str) -> PathBuf {
-    binary::target_directory().join("foreign").join(commit)
+fn directory() -> PathBuf {
+    binary::target_directory().join("foreign").join(COMMIT)
 }
 
-fn build(commit: &str) -> anyhow::Result<PathBuf> {
-    let directory = directory_of(commit);
+fn build() -> anyhow::Result<PathBuf> {
+    let directory = directory();
     fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
     let lock = File::create(directory.join("lock"))?;
     lock.lock().context("failed to wait for another run that builds the release")?;
 
-    let sources = directory.join(SOURCES);
+    let sources = sources();
     let target = directory.join("target");
     let built = target.join("debug/carrack");
     if !sources.exists() {
-        check_out(commit, &directory, &sources)?;
+        check_out(&directory, &sources)?;
     }
 
     if !built.exists() {
@@ -81,13 +62,13 @@ fn build(commit: &str) -> anyhow::Result<PathBuf> {
     Ok(built)
 }
 
-/// Extracts the sources of `commit` with `git archive`.
-fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<()> {
+/// Extracts the release's sources with `git archive`.
+fn check_out(directory: &Path, sources: &Path) -> anyhow::Result<()> {
     let partial = directory.join("partial");
     fs::create_dir_all(&partial)?;
 
     let mut git = Command::new("git");
-    git.args(["archive", commit]).current_dir(binary::workspace()).stdout(Stdio::piped());
+    git.args(["archive", COMMIT]).current_dir(binary::workspace()).stdout(Stdio::piped());
     let mut git = git.spawn().context("failed to start git")?;
     let archive = git.stdout.take().context("git has no output")?;
     let unpacked =

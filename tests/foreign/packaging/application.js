@@ -100,7 +100,7 @@ async function request(kind, address, port) {
 async function load(kind, host, port) {
   for (let count = 0; ; count++) {
     const family = count % 2 ? 6 : 4;
-    const addresses = await dns.resolve(host, family === 6 ? 'AAAA' : 'A').catch(() => []);
+    const addresses = net.isIP(host) ? [host] : await dns.resolve(host, family === 6 ? 'AAAA' : 'A').catch(() => []);
     const result = addresses.length ? await request(kind, addresses[(count >> 1) % addresses.length], port) : 'failed no address';
 
     console.log(`${result} ${host}:${port} IPv${family} ${new Date().toISOString()}`);

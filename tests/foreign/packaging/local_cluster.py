@@ -109,20 +109,20 @@ class LocalCluster(Cluster):
         endpoints = [it for part in slices for it in part.get("endpoints") or [] if it.get("conditions", {}).get("ready")]
         return [address for it in endpoints if pod in ([], [it.get("hostname")]) for address in it["addresses"]]
 
-    def install(self, namespace, values):
+    def install(self, namespace, values, packaging=PACKAGING, image=IMAGE):
         """Installs the chart, and waits for its servers."""
         self.shell(f"kubectl create namespace {namespace} --dry-run=client --output json | kubectl apply --filename -")
         literals = f"--from-literal=join-secret={secrets.token_hex(32)} --from-literal=management-token={uuid.uuid4()}"
         self.shell(f"kubectl create secret generic carrack-secrets --namespace {namespace} {literals}")
 
-        repository, tag = IMAGE.split(":")
+        repository, tag = image.split(":")
         flags = f"--set image.repository={repository},image.tag={tag},server.antiAffinity=preferred --values - --no-hooks"
-        self.shell(f"helm install carrack {PACKAGING}/helm/carrack --namespace {namespace} {flags}", input=json.dumps(values))
+        self.shell(f"helm install carrack {packaging}/helm/carrack --namespace {namespace} {flags}", input=json.dumps(values))
         self.wait_for_rollout(namespace)
 
-    def install_transparent(self, values):
+    def install_transparent(self, values, packaging=PACKAGING, image=IMAGE):
         injector = {"enrollByLabel": True, "podNetworks": POD_NETWORKS, "serviceNetworks": SERVICE_NETWORKS}
-        self.install("carrack", {"injector": injector, **values})
+        self.install("carrack", {"injector": injector, **values}, packaging, image)
 
         # The guides' commands use the CLI with the management token.
         token = self.call("GET", "/api/v1/namespaces/carrack/secrets/carrack-secrets")["data"]["management-token"]

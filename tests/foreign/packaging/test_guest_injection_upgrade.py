@@ -1,4 +1,4 @@
-"""Upgrades the chart of release 0.5.0 under a real kubelet, while its injected pods send requests."""
+"""Upgrades the chart of the previous release under a real kubelet, while its injected pods send requests."""
 
 import json
 import os
@@ -10,14 +10,13 @@ from sandbox import PACKAGING
 
 RELEASED_BINARY = Path(os.environ["RELEASED_CARRACK"])
 RELEASED_PACKAGING = Path(os.environ["RELEASED_SOURCES"], "packaging")
-RELEASED_IMAGE = f"{guide.IMAGE.rpartition(':')[0]}:0.5.0"
+RELEASED_IMAGE = f"{guide.IMAGE.rpartition(':')[0]}:0.6.0"
 UPGRADE = "helm upgrade carrack packaging/helm/carrack --namespace carrack --reuse-values --wait"
 
 
-def token_audience(app):
+def sidecar_images(app):
     (pod,) = guide.pods(f"app={app}")
-    (volume,) = [volume for volume in pod["spec"]["volumes"] if volume["name"] == "carrack-agent-token"]
-    return volume["projected"]["sources"][0]["serviceAccountToken"].get("audience")
+    return {container["image"] for container in pod["spec"]["initContainers"]}
 
 
 def wait_for_the_webhook():
@@ -39,21 +38,21 @@ def upgrade_the_servers():
         wait_for_the_webhook()
         guide.wait("the new feature level", lambda: guide.carrack("upgrade finish"))
 
-    assert [token_audience("web"), token_audience("api")] == [None, None]
+    assert sidecar_images("web") == sidecar_images("api") == {RELEASED_IMAGE}
     guide.check_the_health()
 
 
 def replace_the_serving_pod():
-    """The client is still from 0.5.0."""
+    """The client still has the previous release's sidecars."""
     guide.update_the_deployment()
-    assert token_audience("web") == "carrack"
+    assert sidecar_images("web") == {guide.IMAGE}
 
 
 def replace_the_client_and_refuse_api_tokens():
     (restart, bind) = code_blocks(guide.GUIDE, "Upgrade the sidecars")
     guide.follow(restart)
     guide.wait("the old pods to stop", lambda: len(guide.pods("app")) == 2)
-    assert token_audience("api") == "carrack"
+    assert sidecar_images("api") == {guide.IMAGE}
 
     guide.follow(bind)
     assert guide.carrack("acl auth-method read kubernetes")["Config"]["BoundAudiences"] == ["carrack"]

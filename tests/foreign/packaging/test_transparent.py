@@ -290,7 +290,7 @@ assert pod("ingress", "outside").execute(*curl, "tenant.tenant:7070/admin").stdo
 assert "strict mode would refuse a request" in pod("tenant", "tenant").containers["carrack-proxy"].log.read_text()
 wait_for("the denied request", lambda: "HTTP rules deny" in cluster.run("sleep 2; carrack mtls status tenant", check=False).stdout)
 
-step("reach an annotated transparent pod from a 0.5.0 proxy")
+step("reach an annotated transparent pod from a proxy of the previous release")
 shell("kubectl label namespace tenant carrack.internal/mesh=strict --overwrite")
 shell("kubectl create namespace old; kubectl label namespace old carrack.internal/mesh=annotated")
 shell("carrack intention create --allow default.old tenant.tenant")

@@ -5,7 +5,7 @@ use std::{
     net::TcpStream,
 };
 
-use carrack_tests::{agent::Agent, cluster::Cluster, http, released::LEVEL_5, tokens, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, http, released, tokens, wait};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -77,5 +77,5 @@ fn one_token_cannot_use_all_blocking_queries_or_delay_a_certificate() {
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn blocking_queries_delay_no_certificate_with_the_servers_of_the_last_release() {
-    check_blocking_queries(&Cluster::builder(1).program(&LEVEL_5.carrack()).form());
+    check_blocking_queries(&Cluster::builder(1).program(&released::carrack()).form());
 }
