@@ -30,6 +30,7 @@ pub mod load;
 pub mod mesh;
 pub mod mesh_ca;
 pub mod needles;
+pub mod nested_json;
 pub mod node_pods;
 pub mod oidc;
 pub mod openssl;

@@ -1,6 +1,8 @@
 //! Regression tests for vulnerabilities in other products that no other test covers. Each test's comment names its
 //! advisories. `docs/reference/advisories.md` has the full list.
 
+mod nested_json;
+
 use std::{fs, time::Duration};
 
 use bytes::Bytes;

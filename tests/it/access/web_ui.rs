@@ -3,6 +3,7 @@
 mod credentials;
 mod diagnosis;
 mod hidden_data;
+mod nested_json;
 mod oidc;
 mod revocations;
 mod search;

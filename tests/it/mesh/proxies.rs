@@ -1,6 +1,7 @@
 //! Linkerd and Istio proxies get certificates through their mesh's own CA protocol, authenticated by their pod's token.
 
 mod istio_listener;
+mod nested_json;
 mod rotations;
 
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
