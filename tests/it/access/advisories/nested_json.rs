@@ -19,7 +19,7 @@ use carrack_tests::{
     socket::{self, workload_request},
     wait,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tonic::Code;
 
