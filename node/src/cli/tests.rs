@@ -2,7 +2,14 @@
 
 use std::sync::Arc;
 
-use axum::{Router, body::Bytes, extract::Request, http::StatusCode, response::IntoResponse};
+use axum::{
+    Router,
+    body::Bytes,
+    extract::Request,
+    http::StatusCode,
+    response::{AppendHeaders, IntoResponse},
+};
+use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
 use expect_test::expect;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -124,10 +131,18 @@ async fn respond(
     let body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
 
     log.lock().push((request_line.clone(), token, body));
-    match responses.iter().find(|(route, ..)| *route == request_line) {
+    let (status, text) = match responses.iter().find(|(route, ..)| *route == request_line) {
         Some((_, status, text)) => (StatusCode::from_u16(*status).expect("a status"), text.clone()),
         None => (StatusCode::NOT_FOUND, format!("no answer for {request_line}")),
-    }
+    };
+
+    // A real server sends these errors with their reason.
+    let reason = match text.as_str() {
+        "ACL not found" => Some(ErrorReason::TokenNotFound),
+        "Intention not found" => Some(ErrorReason::IntentionNotFound),
+        _ => None,
+    };
+    (status, AppendHeaders(reason.map(|reason| (ERROR_REASON, reason.as_str()))), text)
 }
 
 fn member(name: &str, id: u64, role: &str) -> Value {
@@ -273,7 +288,7 @@ fn a_key_in_an_hsm_stays_there_when_its_request_is_discarded() {
 #[test]
 fn the_ca_configuration_is_changed_as_a_whole() {
     let configuration = json!({
-        "Provider": "builtin", "Config": { "LeafCertTTL": "72h", "PrivateKeyBits": 256 }, "CreateIndex": 1, "ModifyIndex": 2,
+        "Provider": "builtin", "Effective": { "LeafCertTTL": "72h", "PrivateKeyBits": 256 }, "CreateIndex": 1, "ModifyIndex": 2,
     });
     let rotation = json!({
         "ID": 7, "Cause": "the CA configuration changed", "Phase": "activating", "FormerRootID": "a", "RootID": "b", "BeganAt": "now",
@@ -353,10 +368,13 @@ fn rotation_plan_lists_each_step_and_changes_nothing() {
         "Datacenter": "dc1", "Primary": "dc1", "Halted": false, "Rotation": null, "LastRotation": null, "RotationPeriod": null,
         "Roots": [root], "Datacenters": [datacenter("dc1"), datacenter("dc2")],
     });
+    let plan = |is_cross_signed: bool| json!({ "Bridged": is_cross_signed, "RenewalsPerSecond": 1000 }).to_string();
     let server = Canned::start(vec![
         ("GET /v1/carrack/ca", 200, status.to_string()),
         ("GET /v1/carrack/members", 200, json!([1, 2, 3].map(|id| member("a", id, "follower"))).to_string()),
-        ("GET /v1/connect/ca/configuration", 200, json!({ "Config": { "CSRMaxPerSecond": 50 } }).to_string()),
+        ("GET /v1/connect/ca/configuration", 200, json!({ "Effective": { "CSRMaxPerSecond": 50 } }).to_string()),
+        ("GET /v1/carrack/ca/rotation?dc=dc1&key-type=rsa-2048", 200, plan(true)),
+        ("GET /v1/carrack/ca/rotation?dc=dc1&without-cross-signing=true", 200, plan(false)),
     ]);
 
     expect![[r#"
