@@ -43,6 +43,12 @@ const FORMAT_5: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/for
 /// Its secondary, which was the primary between the two switchovers. Its snapshot covers entries up to 99.
 const FORMAT_5_SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-5-secondary.tar.gz");
 
+/// A primary of commit 68f42e40, stopped cleanly. Its snapshot covers entries up to 118. The snapshot and the later log
+/// each hold a switchover, lost changes, an offboarding, a port intention, agent settings and a filtered query.
+const FORMAT_6: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-6.tar.gz");
+/// Its secondary, which was the primary between the two switchovers. Its snapshot covers entries up to 100.
+const FORMAT_6_SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-6-secondary.tar.gz");
+
 fn unpacked(archive: &str) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(directory.path()).status().unwrap();
@@ -52,6 +58,11 @@ fn unpacked(archive: &str) -> tempfile::TempDir {
 
 /// Returns the state after the last log entry, and that entry's index.
 async fn replay(data: &Path) -> (State, u64) {
+    replay_until(data, NodeId(1), u64::MAX).await
+}
+
+/// Like [`replay`] for the server `node`, but ignores the entries after the index `limit`.
+async fn replay_until(data: &Path, node: NodeId, limit: u64) -> (State, u64) {
     let fatal: FatalHook = Arc::new(|reason| panic!("{reason}"));
     let files = Arc::new(Directory::open(data.join("snapshots")).unwrap());
     let workers = Arc::new(NamedThreads);
@@ -61,12 +72,13 @@ async fn replay(data: &Path) -> (State, u64) {
     let path = data.join("log");
     let engine = Box::new(move || Ok(Box::new(SledEngine::open(&path)?) as _));
     let store = std::fs::read_to_string(data.join("store-id")).unwrap().trim().parse().unwrap();
-    let owner = LogOwner { node: NodeId(1), store, may_create: false };
+    let owner = LogOwner { node, store, may_create: false };
     let mut log = LogStore::open(owner, LogPorts { engine, files, workers, fatal }).await.unwrap();
 
     let from = meta.last_log_id.map_or(0, |last| last.index + 1);
     let mut last = from;
-    for entry in log.try_get_log_entries(from..).await.unwrap() {
+    let entries = log.try_get_log_entries(from..).await.unwrap();
+    for entry in entries.into_iter().take_while(|entry| entry.log_id.index <= limit) {
         last = entry.log_id.index;
         if let EntryPayload::Normal(commands) = entry.payload {
             state.apply(last, &stored::decode_entry(&commands.0).unwrap().0);
@@ -201,6 +213,68 @@ async fn format_5_secondary_directory_replays_to_the_released_state() {
         state_digest(&state).unwrap().to_string(),
         "bf34188c7358d75e6fda0944d6a3f9aff3b0e344febe181204839fee2ed49c18"
     );
+}
+
+/// In this test and the next, the index and the head of the issuance log are those that the released server reported.
+/// The digest is that of the backup that it wrote at the same index.
+#[tokio::test]
+async fn format_6_directory_replays_to_the_released_state() {
+    let directory = unpacked(FORMAT_6);
+    let (state, last_index) = replay(&directory.path().join("data")).await;
+
+    assert_eq!((state.cluster().feature_level().0, last_index), (6, 270));
+    assert_eq!(
+        state.issuance().log().head().to_string(),
+        "2855ea083f0f6941762972068ddba0cd0f02a0b499c638ba5e0824788a17824d"
+    );
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "332aafe3b0d0a4b9a302116064690a62dc0eacc5ee4252952c285c7371f6a498"
+    );
+}
+
+#[tokio::test]
+async fn format_6_secondary_directory_replays_to_the_released_state() {
+    let directory = unpacked(FORMAT_6_SECONDARY);
+    let (state, last_index) = replay(&directory.path().join("data")).await;
+
+    assert_eq!((state.cluster().feature_level().0, last_index), (6, 183));
+    assert_eq!(
+        state.issuance().log().head().to_string(),
+        "ec7fb507e819f8c3f1233de24b5804d14f5b737ab728d52d0b960876b269fd29"
+    );
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "39ebee49d2e90880c034fa1c72369ed370a452adfd1b0b3bfdf48cd1d1c5ecb0"
+    );
+}
+
+/// The server `a` has an older snapshot than `b`, and an uncommitted certificate as its last entry. The indexes
+/// and the heads of the issuance logs are those that the released servers reported.
+#[tokio::test]
+async fn servers_with_different_snapshots_replay_to_the_same_state() {
+    for (level, last_indexes, committed_head) in [
+        (1, [163, 162, 73], "7893bc82c56bd3de456af91bc2b55499395622895d36b8bc7357fd0487286620"),
+        (5, [402, 401, 328], "c216c562d7e72e6487541acb3dd139a8b07f245d576c526b9cff7deb6402e39a"),
+        (6, [162, 161, 72], "fb24a55d546e795d012a295cfd4a54479b6eee44a3310e9d5f4d2d76fd7aefbf"),
+    ] {
+        let archive = format!("{}/../tests/stored/three-servers-{level}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let replay_server = async |name: &str, node: u64, limit: u64| {
+            let directory = unpacked(&archive);
+            replay_until(&directory.path().join(name).join("data"), NodeId(node), limit).await
+        };
+
+        let (with_uncommitted, last_of_a) = replay_server("a", 1, u64::MAX).await;
+        let (committed, last_of_b) = replay_server("b", 2, u64::MAX).await;
+        let (_, last_of_c) = replay_server("c", 3, u64::MAX).await;
+        assert_eq!([last_of_a, last_of_b, last_of_c], last_indexes);
+        assert_eq!(committed.cluster().feature_level().0, level);
+        assert_eq!(committed.issuance().log().head().to_string(), committed_head);
+        assert_ne!(with_uncommitted.issuance().log().head(), committed.issuance().log().head());
+
+        let (from_older_snapshot, _) = replay_server("a", 1, last_of_b).await;
+        assert_eq!(state_digest(&from_older_snapshot).unwrap(), state_digest(&committed).unwrap());
+    }
 }
 
 #[tokio::test]

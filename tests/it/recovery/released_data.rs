@@ -2,10 +2,13 @@
 
 mod agent;
 mod level_5;
+mod level_6;
+mod three_servers;
 
 use std::{fs, slice};
 
 use carrack_authority::{
+    State,
     id::FeatureLevel,
     x509::{CertificateFacts, common_name, pem},
 };
@@ -13,7 +16,10 @@ use carrack_proto::stored::state_digest;
 use carrack_server::backup::file::Backup;
 use carrack_tests::{
     acme::AcmeClient,
+    audit,
     csr::CsrKey,
+    http::Http,
+    json::{elements, text},
     key_encryption::{expect_refused_start, set_wrapping_keys},
     server::{Server, Start},
     wait,
@@ -54,11 +60,25 @@ impl Fixture {
         fs::read_to_string(self.path(name)).expect("failed to read a file of the fixture").trim().to_owned()
     }
 
+    fn json(&self, name: &str) -> Value {
+        serde_json::from_str(&self.read(name)).expect("a file of the fixture is not valid JSON")
+    }
+
+    /// Returns the state in the fixture's backup. Unlike a running server's state, it keeps its expired records.
+    fn backup_state(&self) -> State {
+        read_backup(&self.path("dc1.snap"))
+    }
+
     /// Starts the server, and checks that it serves the release's records and roots, and issues a certificate.
     #[track_caller]
     fn start_and_compare(&self, server: &mut Server) {
         server.start(Start::Again);
         server.wait_until_ready();
+        self.compare(server);
+    }
+
+    #[track_caller]
+    fn compare(&self, server: &Server) {
         let client = server.client().with_token(&self.read("token"));
 
         // Compare only records that do not expire, because the fixture's login tokens have expired since it was
@@ -67,10 +87,9 @@ impl Fixture {
             let records = list.as_array().expect("the value is not a JSON array").iter();
             records.filter(|record| record["ExpirationTime"].is_null()).cloned().collect()
         };
-        let expected: Value =
-            serde_json::from_str(&self.read("responses.json")).expect("responses.json is not valid JSON");
+        let expected = self.json("responses.json");
         for (path, records) in expected.as_object().expect("responses.json is not a JSON object") {
-            let found = permanent(&client.read(path).expect("failed to read a list route"));
+            let found = permanent(&read(&client, path));
             let records = permanent(records);
             assert!(!records.is_empty() && found.len() == records.len(), "{path}: {found:?}");
 
@@ -109,28 +128,36 @@ impl Fixture {
         server
     }
 
-    /// Checks the server at the release's feature level, and again after an upgrade and a restart.
-    fn compare_across_upgrade(&self, mut server: Server, released_level: u32, check_features: impl Fn(&Server)) {
-        let token = self.read("token");
-        let records = |lines: &str| -> Vec<Value> {
-            lines.lines().map(|line| serde_json::from_str(line).expect("a line is not valid JSON")).collect()
-        };
+    /// Returns the stopped server `a`, with the fixture's data directory and its wrapping key.
+    fn encrypted_server(&self) -> Server {
+        let mut server = self.stored_server("a");
+        set_wrapping_keys(&mut server, (&format!("file:{}", self.path("wrapping-key")), None));
+        server
+    }
 
-        for level in [released_level, FeatureLevel::SUPPORTED.0] {
+    /// Returns the stopped server `x` of the secondary, dc2.
+    fn secondary_server(&self) -> Server {
+        let mut server = self.stored_server("x");
+        server.flags.push("--datacenter=dc2".into());
+        server
+    }
+
+    /// Checks the server at the previous release's feature level, which older data reaches by itself, and again after
+    /// `upgrade finish` and a restart.
+    fn compare_across_upgrade(&self, mut server: Server, check_features: impl Fn(&Server)) {
+        let token = self.read("token");
+
+        for level in [FeatureLevel::OLDEST, FeatureLevel::SUPPORTED] {
             self.start_and_compare(&mut server);
-            assert_eq!(server.status(&token).expect("failed to read the server's status")["FeatureLevel"], level);
+            assert_eq!(feature_level(&server, &token), level);
             check_features(&server);
 
             server.carrack(&token, &["audit", "verify"]).expect_output();
-            let audit_log = records(&server.carrack(&token, &["audit", "list", "--format", "json"]).expect_output());
-            assert!(audit_log.starts_with(&records(&self.read("audit.jsonl"))), "{audit_log:?}");
+            let audit_log =
+                audit::parse(&server.carrack(&token, &["audit", "list", "--format", "json"]).expect_output());
+            assert!(audit_log.starts_with(&audit::parse(&self.read("audit.jsonl"))), "{audit_log:?}");
 
-            // Retry `upgrade finish`: the server must first announce the feature level that its new binary supports.
-            wait::until("the upgrade to finish", || {
-                server.carrack(&token, &["upgrade", "finish"]).output_or_reason()?;
-                let status = server.status(&token)?;
-                wait::holds(status["FeatureLevel"] == FeatureLevel::SUPPORTED.0, || status.to_string())
-            });
+            finish_upgrade(&server, &token);
             assert!(server.stop().success(), "{}", server.log_tail());
         }
     }
@@ -157,13 +184,90 @@ impl Fixture {
     }
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().expect("the value is not a JSON string")
+#[track_caller]
+fn read(client: &Http, path: &str) -> Value {
+    wait::until(path, || client.read(path))
+}
+
+/// Returns one field of each item in a list, omitting the items that lack it.
+fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
+    elements(list).iter().filter_map(|item| item[field].as_str()).collect()
+}
+
+fn read_backup(path: &str) -> State {
+    let archive = fs::read(path).expect("failed to read the backup");
+    Backup::verify(&archive).expect("the backup is invalid").state().expect("the backup's state is invalid")
+}
+
+fn digest(state: &State) -> String {
+    state_digest(state).expect("failed to encode the state").to_string()
+}
+
+#[track_caller]
+fn feature_level(server: &Server, token: &str) -> FeatureLevel {
+    let status = wait::until("the server's status", || server.status(token));
+    serde_json::from_value(status["FeatureLevel"].clone()).expect("the status has no feature level")
+}
+
+/// Retries `upgrade finish`, because each server must first announce the feature level that its new binary supports.
+#[track_caller]
+fn finish_upgrade(server: &Server, token: &str) {
+    wait::until("the upgrade to finish", || {
+        server.carrack(token, &["upgrade", "finish"]).output_or_reason()?;
+        let status = server.status(token)?;
+        wait::holds(status["FeatureLevel"] == FeatureLevel::SUPPORTED.0, || status.to_string())
+    });
+}
+
+/// The primary role moved from dc1 to dc2, and back. `phase` is the datacenter's last step.
+fn check_switchover(client: &Http, phase: &str) {
+    let status = read(client, "/v1/carrack/switchover");
+    let fields = ["Primary", "From", "To", "Phase"].map(|field| &status[field]);
+
+    assert_eq!(fields, ["dc1", "dc2", "dc1", phase]);
+    assert_eq!(status["Awaited"], json!([]));
+}
+
+/// Starts both datacenters, and checks that the secondary receives a new intention. Returns the secondary.
+fn resume_replication(primary: &mut Server, mut secondary: Server, token: &str) -> Server {
+    secondary.flags.push(format!("--server-address={}", primary.grpc));
+    primary.start(Start::Again);
+    secondary.start(Start::Again);
+    primary.wait_until_ready();
+    secondary.wait_until_ready();
+
+    primary.carrack(token, &["intention", "create", "--allow", "new", "web"]).expect_output();
+    let client = secondary.client().with_token(token);
+    let replicated = read(&client, "/v1/connect/intentions/exact?source=new&destination=web");
+    assert_eq!(replicated["Action"], "allow");
+    secondary
 }
 
 fn parse_leaf(chain: &str) -> CertificateFacts {
     let certificates = pem::decode_certificates(chain).expect("the chain is not PEM");
     CertificateFacts::read(certificates[0].as_bytes()).expect("the leaf is invalid")
+}
+
+/// These fixtures have no token. The tests of `raft` check their records before the migration.
+#[test]
+fn the_data_directories_without_a_token_are_migrated() {
+    for (archive, directory, datacenter, name) in [
+        ("format-1.tar.gz", "data", "dc1", "a"),
+        ("format-1-secondary.tar.gz", "dc2", "dc2", "x"),
+        ("format-2.tar.gz", "data", "dc1", "a"),
+        ("format-4-secondary.tar.gz", "dc2", "dc2", "a"),
+    ] {
+        let fixture = Fixture::unpack(archive);
+        fs::rename(fixture.path(directory), fixture.path("data")).unwrap();
+        let mut server = fixture.stored_server(name);
+        server.flags.push(format!("--datacenter={datacenter}"));
+        server.start(Start::Again);
+
+        // A server serves no route before the migration. A secondary with an expired issuer never becomes ready.
+        let roots = read(&server.client(), "/v1/connect/ca/roots");
+        assert!(column(&roots["Roots"], "ID").contains(&text(&roots["ActiveRootID"])), "{archive}: {roots}");
+        assert!(server.log().contains("the datacenter has raised its feature level"), "{}", server.log_tail());
+    }
 }
 
 #[test]
@@ -177,13 +281,9 @@ fn a_backup_from_feature_level_4_is_recovered_completely() {
     let fixture = Fixture::unpack("backup-4.tar.gz");
 
     // A running server drops expired records, such as the CRL subscribers, so check those in the file.
-    let archive = fs::read(fixture.path("dc1.snap")).unwrap();
-    let state = Backup::verify(&archive).unwrap().state().unwrap();
+    let state = fixture.backup_state();
     assert_eq!(state.revocation().crls().subscribers().count(), 2);
-    assert_eq!(
-        state_digest(&state).unwrap().to_string(),
-        "d53d26d50ab951c7a46ebbe2a5fb6639683168b5fd4900ea208ddc1a1be99bd4"
-    );
+    assert_eq!(digest(&state), "d53d26d50ab951c7a46ebbe2a5fb6639683168b5fd4900ea208ddc1a1be99bd4");
 
     let mut server = fixture.recovered_server();
     fixture.start_and_compare(&mut server);
@@ -193,7 +293,7 @@ fn a_backup_from_feature_level_4_is_recovered_completely() {
 #[test]
 fn a_data_directory_from_feature_level_3_keeps_its_records_and_audit_log_through_an_upgrade() {
     let fixture = Fixture::unpack("format-3.tar.gz");
-    fixture.compare_across_upgrade(fixture.stored_server("a"), 3, |_| {});
+    fixture.compare_across_upgrade(fixture.stored_server("a"), |_| {});
 }
 
 #[test]
@@ -203,7 +303,7 @@ fn an_encrypted_data_directory_from_feature_level_4_keeps_its_records_and_audit_
     expect_refused_start(&mut server, ("off", None), "no wrapping key of the type `file` is configured");
 
     set_wrapping_keys(&mut server, (&format!("file:{}", fixture.path("wrapping-key")), None));
-    fixture.compare_across_upgrade(server, 4, |server| {
+    fixture.compare_across_upgrade(server, |server| {
         fixture.check_level_4_features(server);
         wait::until("a complete set of CRLs", || {
             server.carrack(&fixture.read("token"), &["ca", "crl"]).output_or_reason()

@@ -1,51 +1,22 @@
 //! The servers and the backup of release 0.5.0. `responses.json` has the release's catalog, prepared queries, service
 //! names and withdrawn issuers, so the checks here cover what a list does not show.
 
-use std::{fs, net::IpAddr, slice};
+use std::{net::IpAddr, slice};
 
 use carrack_authority::x509::common_name;
-use carrack_proto::stored::state_digest;
-use carrack_server::backup::file::Backup;
 use carrack_tests::{
     acme::AcmeClient,
     csr::{self, CsrKey, San},
     http::Http,
-    key_encryption::set_wrapping_keys,
-    server::{Server, Start},
+    json::text,
+    server::Server,
     wait,
 };
 use serde_json::{Value, json};
 
-use super::{Fixture, parse_leaf, text};
+use super::{Fixture, check_switchover, column, digest, parse_leaf, read, resume_replication};
 
 const HOUR_SECONDS: u64 = 60 * 60;
-
-/// Returns the stopped server of the primary, dc1.
-pub(super) fn stored_primary() -> (Fixture, Server) {
-    let fixture = Fixture::unpack("format-5.tar.gz");
-    let mut server = fixture.stored_server("a");
-    set_wrapping_keys(&mut server, (&format!("file:{}", fixture.path("wrapping-key")), None));
-    (fixture, server)
-}
-
-/// Returns the stopped server of the secondary, dc2.
-fn stored_secondary() -> (Fixture, Server) {
-    let fixture = Fixture::unpack("format-5-secondary.tar.gz");
-    let mut server = fixture.stored_server("x");
-    server.flags.push("--datacenter=dc2".into());
-    (fixture, server)
-}
-
-#[track_caller]
-fn read(client: &Http, path: &str) -> Value {
-    wait::until(path, || client.read(path))
-}
-
-/// Returns one field of each item in a list, omitting the items that lack it.
-fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
-    let items = list.as_array().expect("the value is not a JSON array");
-    items.iter().filter_map(|item| item[field].as_str()).collect()
-}
 
 /// Checks the records that only dc1 and its backup have, in addition to the replicated ones.
 fn check_primary(fixture: &Fixture, server: &Server) {
@@ -122,26 +93,12 @@ fn check_acme_accounts(fixture: &Fixture, server: &Server) {
     assert_eq!(common_name(&leaf.subject).as_deref(), Some("db-user"));
 }
 
-/// The primary role moved from dc1 to dc2, and back. `phase` is the datacenter's last step.
-fn check_switchover(client: &Http, phase: &str) {
-    let status = read(client, "/v1/carrack/switchover");
-    let fields = ["Primary", "From", "To", "Phase"].map(|field| &status[field]);
-
-    assert_eq!(fields, ["dc1", "dc2", "dc1", phase]);
-    assert_eq!(status["Awaited"], json!([]));
-}
-
 #[test]
 fn a_backup_is_recovered_completely() {
     let fixture = Fixture::unpack("backup-5.tar.gz");
 
     // A running server drops expired records, such as the logins of pods, so the digest checks those in the file.
-    let archive = fs::read(fixture.path("dc1.snap")).unwrap();
-    let state = Backup::verify(&archive).unwrap().state().unwrap();
-    assert_eq!(
-        state_digest(&state).unwrap().to_string(),
-        "92a2b7b4580b2bdd270787f840b769c55fd67d6cc5afae7e60567fb922f596cc"
-    );
+    assert_eq!(digest(&fixture.backup_state()), "92a2b7b4580b2bdd270787f840b769c55fd67d6cc5afae7e60567fb922f596cc");
 
     let mut server = fixture.recovered_server();
     fixture.start_and_compare(&mut server);
@@ -151,10 +108,10 @@ fn a_backup_is_recovered_completely() {
 
 #[test]
 fn a_primary_keeps_its_records_and_audit_log_through_an_upgrade() {
-    let (fixture, server) = stored_primary();
+    let fixture = Fixture::unpack("format-5.tar.gz");
     let token = fixture.read("token");
 
-    fixture.compare_across_upgrade(server, 5, |server| {
+    fixture.compare_across_upgrade(fixture.encrypted_server(), |server| {
         fixture.check_level_4_features(server);
         check_primary(&fixture, server);
         check_switchover(&server.client().with_token(&token), "confirmed");
@@ -164,9 +121,9 @@ fn a_primary_keeps_its_records_and_audit_log_through_an_upgrade() {
 
 #[test]
 fn a_secondary_keeps_its_records_and_audit_log_through_an_upgrade() {
-    let (fixture, server) = stored_secondary();
+    let fixture = Fixture::unpack("format-5-secondary.tar.gz");
 
-    fixture.compare_across_upgrade(server, 5, |server| {
+    fixture.compare_across_upgrade(fixture.secondary_server(), |server| {
         let client = server.client().with_token(&fixture.read("token"));
         check_names_and_lifetimes(&client);
         check_delegations(&client);
@@ -176,18 +133,6 @@ fn a_secondary_keeps_its_records_and_audit_log_through_an_upgrade() {
 
 #[test]
 fn a_secondary_resumes_replication_from_its_primary() {
-    let (fixture, mut primary) = stored_primary();
-    let (_secondary_fixture, mut secondary) = stored_secondary();
-    let token = fixture.read("token");
-
-    secondary.flags.push(format!("--server-address={}", primary.grpc));
-    for server in [&mut primary, &mut secondary] {
-        server.start(Start::Again);
-        server.wait_until_ready();
-    }
-
-    primary.carrack(&token, &["intention", "create", "--allow", "new", "web"]).expect_output();
-    let client = secondary.client().with_token(&token);
-    let replicated = read(&client, "/v1/connect/intentions/exact?source=new&destination=web");
-    assert_eq!(replicated["Action"], "allow");
+    let [primary, secondary] = ["format-5.tar.gz", "format-5-secondary.tar.gz"].map(Fixture::unpack);
+    resume_replication(&mut primary.encrypted_server(), secondary.secondary_server(), &primary.read("token"));
 }
