@@ -122,3 +122,22 @@ impl AgentClient {
         call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.report_requests(request)).await.map(drop)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{ProxyPorts, discovery::tests::MockAgent};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_probe_advises_an_upgrade_if_the_agent_has_only_envoys_call() {
+        let ports = ProxyPorts { sockets: Arc::new(MockAgent::default()), ..ProxyPorts::for_host() };
+        let agent = AgentClient::new("/mock".into(), None, None, ports);
+        agent.channel.send_replace(Some(agent.socket.connect().await.unwrap()));
+
+        let error = agent.probe_authorization(&Name::parse_service("service", "web").unwrap()).await.unwrap_err();
+
+        assert!(error.to_string().ends_with("upgrade it"), "{error}");
+    }
+}

@@ -19,6 +19,10 @@ use carrack_proto::{
         discovery_server::{Discovery, DiscoveryServer},
     },
     convert::catalog::endpoints_to_wire,
+    envoy_auth::{
+        CheckRequest, CheckResponse,
+        authorization_server::{Authorization, AuthorizationServer},
+    },
 };
 use futures::{
     FutureExt, StreamExt,
@@ -73,8 +77,18 @@ impl LocalSockets for MockAgent {
         self.connections.lock().spawn(relay);
 
         let incoming = stream::iter([io::Result::Ok(server)]).chain(stream::pending());
-        tokio::spawn(Server::builder().serve_with_incoming(DiscoveryServer::new(self.clone()), incoming));
+        let router = Server::builder()
+            .add_service(DiscoveryServer::new(self.clone()))
+            .add_service(AuthorizationServer::new(self.clone()));
+        tokio::spawn(router.serve_with_incoming(incoming));
         ready(Ok(Box::new(client) as BoxedStream)).boxed()
+    }
+}
+
+#[tonic::async_trait]
+impl Authorization for MockAgent {
+    async fn check(&self, _: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        Ok(Response::new(CheckResponse::default()))
     }
 }
 
