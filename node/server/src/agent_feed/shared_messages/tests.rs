@@ -45,6 +45,7 @@ impl Fixture {
             cluster_id: vec![0; 16].into(),
             trust_domain: trust_domain.to_string(),
             primary: "dc1".into(),
+            expiry_cutoff_ms: Some(0),
             roots: vec![agent::Root { certificate: der_to_wire(&root.der), phase, ..Default::default() }],
             ..Default::default()
         };
