@@ -253,6 +253,8 @@ fn replace_root(state: &mut State, label: &str) {
 fn a_former_primarys_revoked_server_is_reported_until_the_credentials_and_the_root_are_replaced() {
     for level in [5, 6] {
         let mut state = target_of_switchover(level);
+        raise(&mut state);
+
         revoke(&mut state, 2);
         assert_eq!(exposed_roots(&state), [key_id("root 2")]);
 
@@ -302,6 +304,7 @@ fn the_credentials_stay_exposed_through_a_chain_of_primaries_and_back() {
         switch_over(&mut dc3, &mut dc1, &mut dc2);
 
         for primary in [&mut third_primary, &mut dc1] {
+            raise(primary);
             replace_root(primary, "root 2");
             assert_eq!(exposed_roots(primary), []);
 
@@ -315,6 +318,8 @@ fn the_credentials_stay_exposed_through_a_chain_of_primaries_and_back() {
 fn a_removed_former_primary_counts_until_it_is_dismissed_and_again_once_it_is_revoked() {
     for level in [5, 6] {
         let mut state = target_of_switchover(level);
+        raise(&mut state);
+
         done(&mut state, Command::RemoveDatacenter { name: name("dc1") });
         assert_eq!(exposed_roots(&state), [key_id("root 2")]);
 
@@ -365,6 +370,7 @@ fn promoted(level: u32) -> State {
     let [_, mut dc2, _] = federation_at(level);
     done(&mut dc2, Command::Promote { root_key: None });
     restore_provider(&mut dc2);
+    raise(&mut dc2);
     dc2
 }
 

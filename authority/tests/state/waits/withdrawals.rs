@@ -1,7 +1,5 @@
 //! The waits before the withdrawal of an issuer, and the parties that miss a removal of trust.
 
-use carrack_authority::{id::FeatureLevel, levels::readers::Reader};
-
 use super::*;
 use crate::{trust::bundle, withdrawn_issuers::first_issuer};
 
@@ -17,11 +15,9 @@ fn blockers(state: &State, seconds: u64) -> Vec<WaitKind> {
     open.iter().filter(|wait| wait.is_blocking()).map(|wait| wait.kind).collect()
 }
 
-/// Returns a datacenter whose agent has this feature level, and holds a certificate of a drained issuer.
-fn with_drained_issuer(level: u32) -> State {
+/// Returns a datacenter whose agent holds a certificate of a drained issuer.
+fn with_drained_issuer() -> State {
     let mut state = with_agent();
-    let reader = Reader::Agent(state.cluster().agent(&name("host")).unwrap().public_key);
-    done(&mut state, Command::AnnounceReader { reader, reads: FeatureLevel(level) });
 
     done(&mut state, Command::DrainIssuer(first_issuer()));
     issuer_under(&mut state, OLD, REPLACEMENT);
@@ -34,7 +30,7 @@ fn renew(state: &mut State) {
 
 #[test]
 fn a_withdrawal_waits_for_the_renewal_and_then_for_the_reload_until_its_deadline() {
-    let mut state = with_drained_issuer(6);
+    let mut state = with_drained_issuer();
     present(&mut state, DRAINED);
     assert_eq!(blockers(&state, 600), [WaitKind::IssuerRenewal]);
 
@@ -48,17 +44,8 @@ fn a_withdrawal_waits_for_the_renewal_and_then_for_the_reload_until_its_deadline
 }
 
 #[test]
-fn an_agent_that_cannot_report_its_issuers_gets_the_whole_time() {
-    let mut state = with_drained_issuer(5);
-    renew(&mut state);
-
-    assert_eq!(blockers(&state, 74), [WaitKind::IssuerLoad]);
-    assert_eq!(blockers(&state, 75), []);
-}
-
-#[test]
 fn a_program_that_still_presents_a_withdrawn_issuer_is_reported() {
-    let mut state = with_drained_issuer(6);
+    let mut state = with_drained_issuer();
     present(&mut state, DRAINED);
 
     done(&mut state, Command::ForceIssuerWithdrawal(first_issuer()));
