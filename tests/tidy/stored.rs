@@ -134,15 +134,14 @@ pub(crate) fn lines(shapes: &Shapes) -> String {
 /// Reports incompatible differences between the released and the current types. `levels` is the source text that
 /// assigns feature levels to new variants.
 pub(crate) fn violations(released: &str, current: &Shapes, levels: &str) -> Vec<String> {
-    released
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .flat_map(|line| violations_of(line, current, levels))
-        .collect()
+    // An enum has a line for each level at which it grew. The last one has every released variant.
+    let lines = released.lines().filter(|line| !line.starts_with('#'));
+    let latest: BTreeMap<_, _> = lines.map(|line| line.split_once(": ").unwrap_or((line, ""))).collect();
+
+    latest.into_iter().flat_map(|(type_name, parts)| violations_of(type_name, parts, current, levels)).collect()
 }
 
-fn violations_of(line: &str, current: &Shapes, levels: &str) -> Vec<String> {
-    let (type_name, parts) = line.split_once(": ").unwrap_or((line, ""));
+fn violations_of(type_name: &str, parts: &str, current: &Shapes, levels: &str) -> Vec<String> {
     let released: Vec<&str> = parts.split(" | ").filter(|part| !part.is_empty()).collect();
     let Some(found) = current.get(type_name) else { return vec![format!("the stored {type_name} was removed")] };
     let has_grown = found.len() > released.len();
@@ -218,6 +217,11 @@ mod tests {
     fn a_renamed_type_keeps_its_serde_name_where_it_is_declared_and_used() {
         let source = "#[derive(Serialize)]\n#[serde(rename = \"Old\")]\nstruct New(u8);\n#[derive(Serialize)]\nstruct User(New);";
         assert_eq!(lines(&shapes(source)), "struct Old: u8\nstruct User: Old\n");
+    }
+
+    #[test]
+    fn a_variant_of_a_later_released_level_needs_no_row() {
+        assert_eq!(violations(&format!("enum Kind: One\n{LINES}"), &shapes(SOURCE), ""), Vec::<String>::new());
     }
 
     #[test]
