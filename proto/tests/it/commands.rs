@@ -606,7 +606,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_match_the_golden_bytes_of_their_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 139, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 140, "a new command needs its golden bytes");
 }
 
 #[test]
