@@ -12,10 +12,12 @@ use std::path::Path;
 use carrack_authority::id::FeatureLevel;
 use carrack_tests::{
     cluster::Cluster,
+    http::Http,
     server::{Server, Start},
     status::wait_for_problems_on,
     wait,
 };
+use serde_json::{Value, json};
 
 /// Restarts a server with another build.
 #[track_caller]
@@ -53,4 +55,16 @@ fn wait_until_healthy(cluster: &Cluster) {
     for server in &cluster.servers {
         wait_for_problems_on(server, &cluster.token, |problems| problems == "[]");
     }
+}
+
+/// Waits until the `authorize` endpoint of a server or an agent rejects a revoked leaf.
+#[track_caller]
+fn wait_until_rejected(client: &Http, leaf: &Value) {
+    let request =
+        json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": leaf["SerialNumber"] });
+
+    wait::until("the revoked leaf to be rejected", || {
+        let response = client.send("POST", "/v1/agent/connect/authorize", Some(&request))?;
+        wait::holds(response.body.contains("is revoked"), || response.body)
+    });
 }

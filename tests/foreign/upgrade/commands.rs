@@ -10,12 +10,13 @@ use carrack_tests::{
     released, wait,
 };
 
+use super::install;
+
 /// Commands that succeed in this order, each with a phrase of its output.
 const COMMANDS: [(&str, &str); 38] = [
     ("status", "dc1"),
     ("members list", "leader"),
-    ("upgrade status", "no upgrade is in progress"),
-    ("upgrade finish", "no upgrade is in progress"),
+    ("upgrade status", "6; "),
     ("token join --node b --format json", "Token"),
     ("token agent --node n2 --format json", "Token"),
     ("agent list", "n1"),
@@ -50,6 +51,8 @@ const COMMANDS: [(&str, &str); 38] = [
     ("issuance export", "svc/web"),
     ("audit list", "intention"),
     ("audit verify", "intact"),
+    // This comes last, because the previous release cannot verify a backup from a higher level.
+    ("upgrade finish", "no upgrade is in progress"),
 ];
 
 /// Commands that the server refuses, each with a phrase of its error.
@@ -62,7 +65,11 @@ const REFUSED_COMMANDS: [(&str, &str); 3] = [
 #[test]
 #[ignore = "run by .ci/full upgrade"]
 fn the_previous_releases_cli_manages_upgraded_servers() {
-    run_commands(&released::carrack(), &Cluster::form(1));
+    let released = released::carrack();
+    let mut cluster = Cluster::builder(1).program(&released).form();
+    install(cluster.server("a"), None);
+
+    run_commands(&released, &cluster);
 }
 
 #[test]

@@ -6,13 +6,13 @@ use carrack_tests::{
     cluster::Cluster,
     json::{elements, text},
     released,
-    revocation::{EnforcingAgent, revoke_new_leaf},
+    revocation::revoke_new_leaf,
     roots,
     rotation::{rotate, wait_until_over},
     wait,
 };
 
-use super::{finish, install, wait_until_healthy};
+use super::{finish, install, wait_until_healthy, wait_until_rejected};
 
 /// The tables whose replicas a secondary verifies with digests.
 const VERIFIED_TABLES: [&str; 4] = ["policies", "tokens", "intentions", "revocations"];
@@ -67,19 +67,15 @@ fn check_federation(primary: &Cluster, secondary: &mut Cluster, step: &str) {
         run(secondary, &line).unwrap_or_else(|reason| panic!("{reason}"));
     }
 
-    for path in ["/v1/namespaces", "/v1/acl/roles", "/v1/connect/intentions"] {
-        wait::until(&format!("the secondary to replicate {path}"), || {
-            let [original, replica] =
-                [primary, &*secondary].map(|cluster| cluster.client().read(&format!("{path}?stale")));
-            let (original, replica) = (original?, replica?);
-            wait::holds(original == replica, || format!("{original}\n{replica}"))
-        });
+    let intention = format!("/v1/connect/intentions/exact?source={step}&destination=web:9090&stale");
+    for path in [format!("/v1/namespace/{step}?stale"), format!("/v1/acl/role/name/{step}?stale"), intention] {
+        for cluster in [primary, &*secondary] {
+            wait::until(&path, || cluster.client().read(&path));
+        }
     }
 
     for (revoking, enforcing) in [(primary, &*secondary), (&*secondary, primary)] {
-        let agent = EnforcingAgent::start(enforcing, step, None);
-        agent.wait_until_revoked(&revoke_new_leaf(revoking, step));
-        run(enforcing, &format!("agent remove {step}")).unwrap_or_else(|reason| panic!("{reason}"));
+        wait_until_rejected(&enforcing.client(), &revoke_new_leaf(revoking, step));
     }
 
     let previous_root = roots::active_id(primary);

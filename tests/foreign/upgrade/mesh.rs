@@ -22,7 +22,7 @@ use carrack_tests::{
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::{finish, install, install_everywhere, wait_until_healthy};
+use super::{finish, install, install_everywhere, wait_until_healthy, wait_until_rejected};
 use crate::envoy::http_program;
 
 const SERVICES: [&str; 4] = ["api", "batch", "shop", "web"];
@@ -141,11 +141,7 @@ fn an_agent_keeps_its_registrations_and_revocations_through_an_upgrade_and_a_dow
 
         revoked.push(revoke_new_leaf(&cluster, id));
         for leaf in &revoked {
-            let request = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": leaf["SerialNumber"] });
-            wait::until("the agent to reject the revoked leaf", || {
-                let response = client.send("POST", "/v1/agent/connect/authorize", Some(&request))?;
-                wait::holds(response.body.contains("is revoked"), || response.body)
-            });
+            wait_until_rejected(&client, leaf);
         }
         assert!(agent.stop(), "{}", agent.log());
     }
