@@ -389,6 +389,12 @@ impl State {
         for agent in self.cluster.agents() {
             self.roots.add_party(change, &self.cluster, PartyId::Agent(agent.node.clone()), Timestamp::EPOCH);
         }
+
+        // The primary omitted the records that this datacenter could not read. Later levels keep their cursors, without
+        // which a secondary cannot list lost changes.
+        if former < SIXTH {
+            self.federation.restart_replication();
+        }
     }
 }
 

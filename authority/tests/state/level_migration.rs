@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use carrack_authority::{
     Command, State,
     command::{Entry, Proposal},
+    federation::Table,
     id::{FeatureLevel, NodeId},
     plan::level_migration::{MigrationStep, Voters, plan, raise_command},
 };
 
 use crate::{
+    federation::follow_all,
     rotations::done,
     scenario::federation_at,
     switchover::{fence_for_dc2, outcome_of},
@@ -103,6 +105,19 @@ fn a_force_is_not_proposed_at_the_oldest_level_but_applies_if_it_is_in_the_log()
 
     done(&mut state, Command::ForceFeatureLevel);
     assert_eq!(state.cluster().feature_level(), FeatureLevel(7));
+}
+
+#[test]
+fn a_secondary_replicates_everything_again_only_if_its_level_was_below_the_oldest() {
+    for (level, keeps_cursors) in [(5, false), (6, true)] {
+        let [dc1, mut dc2, _] = federation_at(level);
+        follow_all(&dc1, &mut dc2);
+        let cursor = |state: &State| state.federation().replication_progress(Table::Ca).cursor;
+        let synced = cursor(&dc2);
+
+        raise(&mut dc2);
+        assert_eq!(cursor(&dc2) == synced, keeps_cursors, "level {level}");
+    }
 }
 
 #[test]

@@ -95,9 +95,6 @@ impl State {
         let former = self.cluster.feature_level();
         self.cluster.set_feature_level(change, level);
         self.convert_old_records(change, former);
-
-        // The primary omitted the records that this datacenter could not read at its old feature level.
-        self.federation.restart_replication();
     }
 
     pub(super) fn set_recovery_recipients(

@@ -46,13 +46,11 @@ impl State {
             self.drop_member(change, lost);
         }
 
-        // The mark needs the replication cursors, which raising the level resets.
-        self.mark_restored_copy_unverified();
-
         self.raise_feature_level(change, self.cluster.feature_level(), member.supports)?;
         if self.cluster.supports(PRIMARY_HISTORY) {
             // The indexes of a recovered datacenter grow, so its secondaries make complete handbacks.
             self.recovery.put_rollback(change, log_position, []);
+            self.mark_restored_copy_unverified();
         }
         self.recover_parts(change, member, server_root);
         self.cluster.require(TAKEOVER)?;
