@@ -10,6 +10,7 @@ mod hosts;
 mod https_certificate;
 mod key_encryption;
 mod members;
+mod older_servers;
 mod open_files;
 mod restart;
 mod slow_links;

@@ -6,7 +6,7 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicI64, Ordering},
     },
     time::Duration,
@@ -71,6 +71,8 @@ pub struct InProcessNode {
     pub supports: FeatureLevel,
     /// The server, while it runs.
     pub server: Option<Server>,
+    /// The first error with which the server's process would have exited.
+    pub fatal_error: Arc<OnceLock<String>>,
     config: Config,
 }
 
@@ -112,6 +114,7 @@ impl InProcessNode {
             clock: SkewedClock::default(),
             supports: FeatureLevel::SUPPORTED,
             server: None,
+            fatal_error: Arc::default(),
             config,
         }
     }
@@ -141,7 +144,11 @@ impl InProcessNode {
         // When a test's tokio runtime shuts down, it drops the server's tasks one by one, and the server reports a
         // fatal error. That error must not exit the process, which other tests share.
         let name = self.name.clone();
-        let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} hit a fatal error: {reason}"));
+        let fatal_error = self.fatal_error.clone();
+        let fatal: FatalHook = Arc::new(move |reason| {
+            tracing::error!("server {name} hit a fatal error: {reason}");
+            fatal_error.get_or_init(|| reason.to_owned());
+        });
         let wall_clock = Arc::new(self.clock.clone());
         let ports = ServerPorts { wall_clock, fatal, supports: self.supports, ..ServerPorts::for_host()? };
 
@@ -169,6 +176,11 @@ impl Datacenter {
     /// Forms a datacenter of `size` servers, and waits until all of them can issue certificates.
     pub async fn form(size: usize) -> anyhow::Result<Self> {
         Self::bootstrap(size, "dc1", Settings::new(), StartMode::Bootstrap, FeatureLevel::SUPPORTED).await
+    }
+
+    /// Forms a datacenter of one server that claims to support at most `level`.
+    pub async fn form_at(level: FeatureLevel) -> anyhow::Result<Self> {
+        Self::bootstrap(1, "dc1", Settings::new(), StartMode::Bootstrap, level).await
     }
 
     /// Forms a datacenter of one server at the previous release's feature level, and upgrades that server.

@@ -122,7 +122,12 @@ impl Migration {
             }
             MigrationStep::Raise => self.propose(raise_command(state)).await?,
             MigrationStep::FinishJoint => replica.finish_joint(membership.id, deadline).await?,
-            MigrationStep::TransferLeadership(to) => replica.transfer_leadership(to, deadline).await?,
+            MigrationStep::TransferLeadership(to) => {
+                if let Err(error) = replica.transfer_leadership(to, deadline).await {
+                    log::info!(%error, "cannot transfer leadership to a server with an older release");
+                    return Ok(StepResult::Waiting(self.waiting_reason(state)));
+                }
+            }
             MigrationStep::Force { .. } => {
                 log::warn!(level = %FeatureLevel::SUPPORTED, "forcing the feature level; no older release can start afterwards");
                 self.propose(Command::ForceFeatureLevel).await?;
@@ -144,7 +149,7 @@ impl Migration {
 
         let reason = context.replica.exclusion_reason();
         let reason = reason.or_else(|| context.status.task_errors.error_for(leaderless::NAME));
-        reason.unwrap_or_else(|| "waiting for a leader; start a majority of the servers with this release".into())
+        reason.unwrap_or_else(|| "waiting for a leader; start this release on all servers".into())
     }
 
     fn waiting_reason(&self, state: &State) -> String {
