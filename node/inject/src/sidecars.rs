@@ -51,7 +51,7 @@ const IMAGE_BINARY: &str = "/usr/bin/carrack";
 const IMAGE_USER: u32 = 65532;
 /// Kubernetes' minimum. After its service account was recreated, a pod needs its next token to log in.
 const TOKEN_TTL_SECONDS: u32 = 600;
-/// Without an audience, the token is the same as in 0.5.0.
+/// The lifetime of a token for the Kubernetes API, which a pod gets if no audience is set.
 const API_TOKEN_TTL_SECONDS: u32 = 3600;
 /// The proxy would otherwise start one thread for each of the node's cores.
 const PROXY_THREADS: u32 = 2;
