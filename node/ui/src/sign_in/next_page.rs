@@ -10,6 +10,7 @@ use crate::{
     LINK_PATH,
     actions::{self, resume},
     browser::{BrowserRequest, Fields, parse, url},
+    views::search::{pasted_secret_kind, term::SearchTerm},
 };
 
 /// The address passes through a cookie and through redirects, and proxies limit a response's headers to 4 KiB.
@@ -40,7 +41,10 @@ impl NextPage {
     /// Returns the requested page, or the confirmation of a submitted action.
     pub(crate) fn for_request(request: &BrowserRequest) -> Self {
         if request.method() == Method::GET {
-            return Self::parse(request.target());
+            // A pasted secret must not travel on through links, redirects and cookies.
+            let is_secret = |value: &String| pasted_secret_kind(&SearchTerm::parse(value)).is_some();
+            let has_secret = request.fields.values().any(is_secret);
+            return Self::parse(if has_secret { request.path() } else { request.target() });
         }
 
         if request.is_action() { Self::for_form(request, true) } else { Self(HOME.into()) }

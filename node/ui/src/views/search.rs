@@ -4,7 +4,7 @@
 pub(super) mod certificates;
 pub(super) mod objects;
 pub(super) mod services;
-pub(super) mod term;
+pub(crate) mod term;
 
 use axum::response::Response;
 use carrack_authority::text::redacted::{Redacted, UNMARKED};
@@ -28,7 +28,7 @@ struct SearchHit {
 
 pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let term = SearchTerm::parse(visit.field("q"));
-    let secret_kind = Redacted::new(&term.text).secret_kind().filter(|kind| is_pasted_secret(&term, kind));
+    let secret_kind = pasted_secret_kind(&term);
     if term.text.is_empty() || secret_kind.is_some() {
         return visit.render("search.html", json!({ "secret_kind": secret_kind }));
     }
@@ -57,12 +57,16 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     visit.render("search.html", values)
 }
 
-/// Serial numbers look as random as secrets, and a host name can contain a marker such as `carrack-agent-`.
-fn is_pasted_secret(term: &SearchTerm, kind: &str) -> bool {
+/// Describes the term if it looks like a secret. Serial numbers look as random as secrets, and a host name can contain a
+/// marker such as `carrack-agent-`.
+pub(crate) fn pasted_secret_kind(term: &SearchTerm) -> Option<&'static str> {
     const DNS_LABEL_BYTES_MAX: usize = 63;
 
     let is_too_long_for_a_name = term.text.split('.').any(|label| label.len() > DNS_LABEL_BYTES_MAX);
-    kind != UNMARKED && is_too_long_for_a_name && term.serial.is_none() && term.spiffe_id.is_none()
+    if !is_too_long_for_a_name || term.serial.is_some() || term.spiffe_id.is_some() {
+        return None;
+    }
+    Redacted::new(&term.text).secret_kind().filter(|kind| *kind != UNMARKED)
 }
 
 /// Returns whether the term is a SPIFFE ID of another trust domain.
