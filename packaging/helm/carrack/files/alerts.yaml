@@ -586,14 +586,14 @@ groups:
         annotations:
           summary: "The transparent mTLS of a Kubernetes namespace does not work as its label says, so pods use plaintext or cannot start."
           runbook_url: docs/operations/troubleshooting.md#mtls_not_enforced
-      - alert: CarrackPortIntentionUnsupported
-        expr: max without (instance, pod) (carrack_problems{code="port_intention_unsupported"}) > 0
+      - alert: CarrackPeerTooOld
+        expr: max without (instance, pod) (carrack_problems{code="peer_too_old"}) > 0
         for: 5m
         labels:
-          severity: warning
+          severity: critical
         annotations:
-          summary: "An older agent or datacenter denies every client of a service, because an intention restricts one of its ports."
-          runbook_url: docs/operations/troubleshooting.md#port_intention_unsupported
+          summary: "An agent or another datacenter is refused because its release is too old, so revocations and intentions are not delivered."
+          runbook_url: docs/operations/troubleshooting.md#peer_too_old
       - alert: CarrackTableNearlyFull
         expr: max without (instance, pod) (carrack_problems{code="table_nearly_full"}) > 0
         for: 5m
