@@ -91,8 +91,7 @@ fn a_forced_level_creates_the_same_records_as_a_raised_one() {
     let mut raised = datacenter([7, 7, 7]);
     done(&mut raised, Command::RaiseFeatureLevel { expected: FeatureLevel(1), level: FeatureLevel(7) });
 
-    let kinds =
-        |state: &State| Vec::from_iter(state.to_records().into_iter().map(|record| std::mem::discriminant(&record)));
+    let kinds = |state: &State| Vec::from_iter(state.to_records().map(|record| std::mem::discriminant(&record)));
     assert_eq!(forced.cluster().feature_level(), FeatureLevel(7));
     assert_eq!(kinds(&forced), kinds(&raised));
 }

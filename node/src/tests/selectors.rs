@@ -92,7 +92,7 @@ fn commands_for_copy(state: &State, level: FeatureLevel) -> [Command; 2] {
         recovery: None,
         member: Member::clone(state.cluster().members().next().unwrap()),
         server_root: state.roots().server().active().unwrap().material.clone(),
-        config: state.roots().ca_config().config.clone(),
+        config: state.roots().ca_config().config,
     };
     let method = Box::new(AuthMethod::clone(state.access().logins().methods().next().unwrap()));
 

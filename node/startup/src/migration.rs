@@ -47,7 +47,7 @@ pub(super) async fn run(context: &Arc<ServerContext>, transport: &Arc<Transport>
 }
 
 /// Exits the process if a server that started without data has received a state that needs the migration. Such a server
-/// never catches up, so it serves no client before that.
+/// never counts as caught up, so it serves no agent and authorizes no connection before that.
 pub(super) async fn exit_if_needed_after_joining(replica: Replica, fatal: FatalHook, stopped: watch::Receiver<bool>) {
     let check = async {
         while replica.read_linearizable(Instant::now() + READ_TIMEOUT).await.is_err() {

@@ -1,5 +1,7 @@
 //! A server with this release serves no client while another server keeps the datacenter below the oldest feature level.
 
+use std::time::Duration;
+
 use carrack_authority::{id::FeatureLevel, spiffe::Name};
 use carrack_base::tls::client::ServerRoots;
 use carrack_proto::server::{JoinRequest, cluster_client::ClusterClient};
@@ -7,12 +9,24 @@ use carrack_server::enroll::{join_token::create_join_token, one_time_token::TOKE
 use carrack_startup::StartMode;
 use carrack_tests::{
     grpc::channel_to,
+    http::Http,
     in_process::{Datacenter, until},
-    wait,
 };
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-const WAITING: &str = "start this release on a.";
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+async fn wait_for_refusal(http: &Http, reason: &str) {
+    loop {
+        let response = http.send_async("GET", "/v1/connect/ca/roots", None).await;
+        if response.is_ok_and(|response| response.status == 503 && response.body.contains(reason)) {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_joins_an_older_one_exits_and_then_waits_for_its_upgrade() -> anyhow::Result<()> {
@@ -26,23 +40,16 @@ async fn a_server_that_joins_an_older_one_exits_and_then_waits_for_its_upgrade()
     assert!(reason.contains("at feature level 5, but needs level 6: start it again"), "{reason}");
 
     let http = newer.client();
-    let unready = http.send_async("GET", "/readyz", None).await.map_err(anyhow::Error::msg)?;
-    assert_eq!(unready.status, 503, "{unready:?}");
-
     let context = newer.running().context().clone();
+    assert!(context.catch_up(Instant::now() + TIMEOUT).await.is_err());
+
     let grpc_address = context.cluster.peer_discovery.addresses.grpc.clone();
     let (token, _) = create_join_token(&context, Name::parse("node name", "c")?, TOKEN_TTL_DEFAULT, None, None).await?;
     drop(context);
     newer.stop().await;
 
     let upgrade_older = async {
-        let wait_for_reason = move || {
-            wait::until("the server to name the older one", || {
-                let response = http.send("GET", "/v1/connect/ca/roots", None)?;
-                wait::holds(response.status == 503 && response.body.contains(WAITING), || response.body.clone())
-            });
-        };
-        tokio::task::spawn_blocking(wait_for_reason).await?;
+        timeout(TIMEOUT, wait_for_refusal(&http, "start this release on a.")).await?;
 
         let mut grpc = ClusterClient::new(channel_to(&grpc_address, ServerRoots::Pinned(token.pin)).await?);
         let refusal = grpc.join(JoinRequest::default()).await.err();

@@ -28,6 +28,12 @@ use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+/// The command that manages an agent or a datacenter below the oldest feature level, and that peer's name.
+type OldPeer = (&'static str, &'static str);
+
+/// The peers that the primary of format 5 has recorded.
+const OLD_PEERS_OF_FORMAT_5: [OldPeer; 2] = [("federation", "dc2"), ("agent", "host-1")];
+
 /// An unpacked archive from `tests/stored`. Next to the stored data, it has the management token (`token`), the trust
 /// bundle (`roots.pem`) and the release's responses to list routes (`responses.json`).
 struct Fixture(TempDir);
@@ -103,7 +109,17 @@ impl Fixture {
                     if path.starts_with("/v1/catalog/") && is_placeholder(name, value) {
                         continue;
                     }
-                    assert_eq!(found[name], *value, "{name} in {path}");
+                    // The rules of the built-in policy are not stored, and name every resource of the release.
+                    if record["Name"] == "global-management" && name == "Hash" {
+                        continue;
+                    }
+
+                    // Release 0.6.0 left the namespace of a query with a filter empty.
+                    let mut value = value.clone();
+                    if path == "/v1/query" && name == "Service" && value["Namespace"] == "" {
+                        value["Namespace"] = "default".into();
+                    }
+                    assert_eq!(found[name], value, "{name} in {path}");
                 }
             }
         }
@@ -145,21 +161,35 @@ impl Fixture {
     /// Checks the server at the previous release's feature level, which older data reaches by itself, and again after
     /// `upgrade finish` and a restart.
     fn compare_across_upgrade(&self, mut server: Server, check_features: impl Fn(&Server)) {
+        self.start_and_compare_at(FeatureLevel::OLDEST, &mut server, &check_features);
+        finish_upgrade(&server, &self.read("token"));
+
+        assert!(server.stop().success(), "{}", server.log_tail());
+        self.start_and_compare_at(FeatureLevel::SUPPORTED, &mut server, &check_features);
+    }
+
+    /// Like [`Self::compare_across_upgrade`], for data that records older peers. Their removal changes the records, so it
+    /// comes last.
+    fn compare_across_migration(&self, mut server: Server, old_peers: &[OldPeer], check_features: impl Fn(&Server)) {
+        self.start_and_compare_at(FeatureLevel::OLDEST, &mut server, &check_features);
+
+        assert!(server.stop().success(), "{}", server.log_tail());
+        self.start_and_compare_at(FeatureLevel::OLDEST, &mut server, &check_features);
+
         let token = self.read("token");
+        remove_old_peers(&server, &token, old_peers);
+        finish_upgrade(&server, &token);
+    }
 
-        for level in [FeatureLevel::OLDEST, FeatureLevel::SUPPORTED] {
-            self.start_and_compare(&mut server);
-            assert_eq!(feature_level(&server, &token), level);
-            check_features(&server);
+    fn start_and_compare_at(&self, level: FeatureLevel, server: &mut Server, check_features: impl Fn(&Server)) {
+        let token = self.read("token");
+        self.start_and_compare(server);
+        assert_eq!(feature_level(server, &token), level);
+        check_features(server);
 
-            server.carrack(&token, &["audit", "verify"]).expect_output();
-            let audit_log =
-                audit::parse(&server.carrack(&token, &["audit", "list", "--format", "json"]).expect_output());
-            assert!(audit_log.starts_with(&audit::parse(&self.read("audit.jsonl"))), "{audit_log:?}");
-
-            finish_upgrade(&server, &token);
-            assert!(server.stop().success(), "{}", server.log_tail());
-        }
+        server.carrack(&token, &["audit", "verify"]).expect_output();
+        let audit_log = audit::parse(&server.carrack(&token, &["audit", "list", "--format", "json"]).expect_output());
+        assert!(audit_log.starts_with(&audit::parse(&self.read("audit.jsonl"))), "{audit_log:?}");
     }
 
     /// Checks that the stored common names and the ACME accounts and credentials in `acme.json` still work.
@@ -207,6 +237,18 @@ fn digest(state: &State) -> String {
 fn feature_level(server: &Server, token: &str) -> FeatureLevel {
     let status = wait::until("the server's status", || server.status(token));
     serde_json::from_value(status["FeatureLevel"].clone()).expect("the status has no feature level")
+}
+
+/// Removes the peers, each of which must block `upgrade finish` until then.
+#[track_caller]
+fn remove_old_peers(server: &Server, token: &str, old_peers: &[OldPeer]) {
+    for (command, name) in old_peers {
+        let refusal = server.carrack(token, &["upgrade", "finish"]).output_or_reason();
+        let advice = format!("run `carrack {command} remove {name}`");
+        assert!(refusal.as_ref().is_err_and(|reason| reason.contains(&advice)), "{refusal:?}");
+
+        server.carrack(token, &[command, "remove", name]).expect_output();
+    }
 }
 
 /// Retries `upgrade finish`, because each server must first announce the feature level that its new binary supports.

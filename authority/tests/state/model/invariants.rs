@@ -189,7 +189,7 @@ fn check_intentions(state: &State) {
         assert_eq!(table.for_destination(&party).collect::<Vec<_>>(), sorted(&|row| row.destination == party));
         assert_eq!(
             table.matching_destination(&name).collect::<Vec<_>>(),
-            sorted(&|row| row.destination.contains(&name))
+            sorted(&|row| row.destination.matches_destination(&name))
         );
         assert_eq!(table.matching_source(&Source::from(&name)), sorted(&|row| row.source.contains(&name)));
         let applicable: Vec<_> = table.matching(&Source::from(&name), &db).collect();

@@ -14,7 +14,7 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-use super::{Fixture, check_switchover, column, digest, parse_leaf, read, resume_replication};
+use super::{Fixture, OLD_PEERS_OF_FORMAT_5, check_switchover, column, digest, parse_leaf, read, resume_replication};
 
 const HOUR_SECONDS: u64 = 60 * 60;
 
@@ -111,7 +111,7 @@ fn a_primary_keeps_its_records_and_audit_log_through_an_upgrade() {
     let fixture = Fixture::unpack("format-5.tar.gz");
     let token = fixture.read("token");
 
-    fixture.compare_across_upgrade(fixture.encrypted_server(), |server| {
+    fixture.compare_across_migration(fixture.encrypted_server(), &OLD_PEERS_OF_FORMAT_5, |server| {
         fixture.check_level_4_features(server);
         check_primary(&fixture, server);
         check_switchover(&server.client().with_token(&token), "confirmed");
@@ -123,7 +123,7 @@ fn a_primary_keeps_its_records_and_audit_log_through_an_upgrade() {
 fn a_secondary_keeps_its_records_and_audit_log_through_an_upgrade() {
     let fixture = Fixture::unpack("format-5-secondary.tar.gz");
 
-    fixture.compare_across_upgrade(fixture.secondary_server(), |server| {
+    fixture.compare_across_migration(fixture.secondary_server(), &[("agent", "host-2")], |server| {
         let client = server.client().with_token(&fixture.read("token"));
         check_names_and_lifetimes(&client);
         check_delegations(&client);

@@ -18,7 +18,10 @@ use carrack_tests::{
     wait,
 };
 
-use super::{Fixture, column, digest, feature_level, finish_upgrade, read, read_backup};
+use super::{
+    Fixture, OLD_PEERS_OF_FORMAT_5, OldPeer, column, digest, feature_level, finish_upgrade, read, read_backup,
+    remove_old_peers,
+};
 
 /// The release's issuance log without and with the uncommitted certificate.
 const COMMITTED: &str = "issuance.json";
@@ -121,7 +124,7 @@ impl Datacenter {
     }
 }
 
-fn start_all_and_upgrade(level: u32) {
+fn start_all_and_upgrade(level: u32, old_peers: &[OldPeer]) {
     let mut datacenter = Datacenter::unpack(level);
     datacenter.start(&["a", "b", "c"]);
     datacenter.wait_until_serving_at(FeatureLevel::OLDEST);
@@ -130,6 +133,7 @@ fn start_all_and_upgrade(level: u32) {
     datacenter.check_issuance(&[COMMITTED, WITH_UNCOMMITTED]);
     datacenter.check_records();
 
+    remove_old_peers(&datacenter.servers[0], &datacenter.token, old_peers);
     finish_upgrade(&datacenter.servers[0], &datacenter.token);
     datacenter.check_records();
     datacenter.wait_until_serving_at(FeatureLevel::SUPPORTED);
@@ -137,17 +141,17 @@ fn start_all_and_upgrade(level: u32) {
 
 #[test]
 fn three_servers_from_feature_level_1_migrate_to_the_same_state() {
-    start_all_and_upgrade(1);
+    start_all_and_upgrade(1, &[]);
 }
 
 #[test]
 fn three_servers_from_feature_level_5_migrate_to_the_same_state() {
-    start_all_and_upgrade(5);
+    start_all_and_upgrade(5, &OLD_PEERS_OF_FORMAT_5);
 }
 
 #[test]
 fn three_servers_from_feature_level_6_reach_the_same_state() {
-    start_all_and_upgrade(6);
+    start_all_and_upgrade(6, &[]);
 }
 
 #[test]
