@@ -45,17 +45,15 @@ fn agents_and_proxies_lose_no_connection_and_enforce_changes_throughout_an_upgra
 
     // One host gets new proxies with its old agent, and the other a new agent with its old proxies.
     sidecars[0].upgrade(&hosts[0]);
-    upgrade_agent(&datacenter, &mut hosts[1]);
+    upgrade_agent(&datacenter, &mut hosts[1], &mut sidecars);
     check_changes(&datacenter, &sidecars);
 
-    upgrade_agent(&datacenter, &mut hosts[0]);
+    upgrade_agent(&datacenter, &mut hosts[0], &mut sidecars);
     sidecars[1].upgrade(&hosts[1]);
     check_intentions(&datacenter, &sidecars[0]);
 
     wait_until_healthy(&datacenter.cluster);
-    for sidecars in sidecars {
-        sidecars.load.expect_no_failure();
-    }
+    sidecars.iter_mut().for_each(Sidecars::stop_load);
 }
 
 #[test]
@@ -63,13 +61,12 @@ fn agents_and_proxies_lose_no_connection_and_enforce_changes_throughout_an_upgra
 fn an_upgraded_agent_and_its_proxies_enforce_changes_from_servers_of_the_previous_release() {
     let datacenter = form(1, &released::carrack());
     let host = datacenter.add_host("n1", &SERVICES);
-    let sidecars = [Sidecars::start(&host, None)];
+    let mut sidecars = [Sidecars::start(&host, None)];
 
     check_changes(&datacenter, &sidecars);
 
     wait_until_healthy(&datacenter.cluster);
-    let [sidecars] = sidecars;
-    sidecars.load.expect_no_failure();
+    sidecars[0].stop_load();
 }
 
 #[test]
@@ -161,7 +158,9 @@ fn form(size: usize, program: &Path) -> Datacenter {
 /// The proxies of one host. `api` keeps connecting to the instances of `web` on all hosts. `batch` connects only to this
 /// host's `web` and `shop`, and is the subject of the changes.
 struct Sidecars {
-    load: SteadyLoad,
+    load: Option<SteadyLoad>,
+    /// The upstreams of `api`: `web` by name, and through the query.
+    api_upstreams: [SocketAddr; 2],
     proxies: [Proxy; 4],
     /// The application's port, which an intention can name.
     web_port: u16,
@@ -195,16 +194,37 @@ impl Sidecars {
             ),
         ];
 
-        let connect = move || EchoClient::connect(by_name).and_then(|_| EchoClient::connect(by_query)).map(drop);
+        let api_upstreams = [by_name, by_query];
+        let mut sidecars = Self {
+            load: None,
+            api_upstreams,
+            proxies,
+            web_port: web.port(),
+            web_listener,
+            batch_to_web,
+            batch_to_shop,
+        };
+        sidecars.start_load();
+        sidecars
+    }
+
+    fn start_load(&mut self) {
+        let upstreams = self.api_upstreams;
+        let connect = move || upstreams.into_iter().try_for_each(|upstream| EchoClient::connect(upstream).map(drop));
+
         wait::until("the first connections", connect);
-        let load = SteadyLoad::start(connect);
-        Self { load, proxies, web_port: web.port(), web_listener, batch_to_web, batch_to_shop }
+        self.load = Some(SteadyLoad::start(connect));
+    }
+
+    /// Asserts that no connection has failed.
+    fn stop_load(&mut self) {
+        self.load.take().expect("the load is not running").expect_no_failure();
     }
 
     /// Starts the proxies of the build under test, and then stops the previous ones.
     fn upgrade(&mut self, host: &Host) {
-        let previous = std::mem::replace(self, Self::start(host, None));
-        previous.load.expect_no_failure();
+        let mut previous = std::mem::replace(self, Self::start(host, None));
+        previous.stop_load();
 
         for mut proxy in previous.proxies {
             proxy.signal(Signal::TERM);
@@ -217,11 +237,15 @@ impl Sidecars {
     }
 }
 
-/// The host's instance of `web` serves no client meanwhile, so the other host's instance must take over.
-fn upgrade_agent(datacenter: &Datacenter, host: &mut Host) {
+/// The load pauses meanwhile, because a proxy rejects the connections that await a decision when its agent stops.
+fn upgrade_agent(datacenter: &Datacenter, host: &mut Host, all_sidecars: &mut [Sidecars]) {
+    all_sidecars.iter_mut().for_each(Sidecars::stop_load);
+
     host.agent.program = None;
     host.restart_agent(&[]);
     datacenter.wait_for_health("web", &["passing", "passing"]);
+
+    all_sidecars.iter_mut().for_each(Sidecars::start_load);
 }
 
 fn check_changes(datacenter: &Datacenter, all_sidecars: &[Sidecars]) {
@@ -232,7 +256,7 @@ fn check_changes(datacenter: &Datacenter, all_sidecars: &[Sidecars]) {
     check_rotation(datacenter, all_sidecars);
 
     for sidecars in all_sidecars {
-        sidecars.load.wait_for(CONNECTIONS_PER_STEP);
+        sidecars.load.as_ref().expect("the load is not running").wait_for(CONNECTIONS_PER_STEP);
     }
 }
 

@@ -93,8 +93,9 @@ fn all_servers_can_be_downgraded_under_load_until_the_upgrade_is_finished() {
     assert!(server.stop().success(), "{}", server.log_tail());
     server.program = Some(released);
     server.start(Start::Again);
-    assert_eq!(server.wait_for_exit().code(), Some(1));
-    assert!(server.log().contains("but this carrack release only supports level 6"), "{}", server.log_tail());
+    // The exit code depends on whether the new level is in the snapshot, or only in the log.
+    assert!(matches!(server.wait_for_exit().code(), Some(1 | 70)), "{}", server.log_tail());
+    assert!(server.log().contains("start a newer"), "{}", server.log_tail());
 
     server.program = None;
     server.start(Start::Again);
