@@ -80,9 +80,16 @@ impl ClusterClock {
     ///
     /// By cluster time those certificates could appear expired, which would lock out the servers that are needed to set
     /// the time back. Clocks that moved backward without an earlier jump have no effect on the result.
-    pub fn without_wrong_jumps(&self, now: Timestamp) -> Timestamp {
+    pub fn without_wrong_jumps(&self, now: Timestamp, local_time: Timestamp) -> Timestamp {
         let jumps = self.jumps.iter().filter(|jump| jump.from > Timestamp::EPOCH);
-        now.minus(self.ahead.min(jumps.map(|jump| jump.to.since(jump.from)).sum()))
+        let length = |jump: &TimeJump| jump.to.since(jump.from);
+        let recorded = self.ahead.min(jumps.clone().map(length).sum());
+
+        // A server that was down, or that joins with an older snapshot, has not applied the correction yet. Only its
+        // own clock shows that a jump was wrong.
+        let in_future = jumps.filter(|jump| jump.to > local_time).map(length).sum();
+
+        now.minus(recorded.max(in_future))
     }
 
     /// Returns whether cluster time is so far ahead of the servers' clocks that issuance stops.
@@ -187,6 +194,18 @@ mod tests {
     }
 
     #[test]
+    fn peers_are_validated_without_a_jump_that_the_local_clock_has_not_reached() {
+        let clock = jumped();
+        let now = START.plus(DAY * 4016);
+
+        assert_eq!(clock.without_wrong_jumps(now, START.plus(DAY * 366)), START.plus(DAY * 366));
+        assert_eq!(clock.without_wrong_jumps(now, START.plus(DAY * 4015)), now);
+
+        // A slow clock cannot undo more than the jump.
+        assert_eq!(clock.without_wrong_jumps(now, Timestamp::EPOCH), START.plus(DAY * 366));
+    }
+
+    #[test]
     fn entry_timestamps_stay_continuous_after_a_set_back() {
         let mut clock = jumped();
         let from = START.plus(DAY * 4015);
@@ -204,13 +223,17 @@ mod tests {
     fn certificate_validation_ignores_a_jump_that_the_clocks_have_undone() {
         let mut clock = jumped();
         let now = START.plus(DAY * 4015);
-        assert_eq!(clock.without_wrong_jumps(now), now, "the datacenter was down for ten years");
+        assert_eq!(clock.without_wrong_jumps(now, now), now, "the datacenter was down for ten years");
 
         clock.ahead = DAY * 3650;
-        assert_eq!(clock.without_wrong_jumps(now), START.plus(DAY * 365));
+        assert_eq!(clock.without_wrong_jumps(now, now), START.plus(DAY * 365));
 
         clock.jumps.clear();
-        assert_eq!(clock.without_wrong_jumps(now), now, "the clocks moved backward without a jump in cluster time");
+        assert_eq!(
+            clock.without_wrong_jumps(now, now),
+            now,
+            "the clocks moved backward without a jump in cluster time"
+        );
     }
 
     #[test]
