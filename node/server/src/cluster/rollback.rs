@@ -2,7 +2,13 @@
 //!
 //! `go-on-alone` and `--all-restored` leave a marker in the data directory, so that a crash cannot lose the declaration.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use carrack_authority::{
     State, WatchKey, id::Revision, plan::renew::RECHECK_INTERVAL, recovery::command::RecoveryCommand,
@@ -10,7 +16,6 @@ use carrack_authority::{
 use carrack_base::log;
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
@@ -22,21 +27,24 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The server serves no client until the next attempt, so this is short.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A rollback that this server's operator has declared, and that the replicated state does not show yet.
+/// A rollback that this server's operator has declared. It is pending in every state that does not show it yet.
 #[derive(Debug, Default)]
 pub struct PendingRollback {
     /// The end of the log with which this server started.
-    last_index: Mutex<Option<Revision>>,
+    last_index: Option<Revision>,
+    is_marker_cleared: AtomicBool,
 }
 
 impl PendingRollback {
-    pub fn new(last_index: Option<Revision>) -> Self {
-        Self { last_index: Mutex::new(last_index) }
+    pub const fn new(last_index: Option<Revision>) -> Self {
+        Self { last_index, is_marker_cleared: AtomicBool::new(false) }
     }
 
     /// Returns why this server serves no trust bundle and issues nothing yet, or `None` if it does.
     pub fn hold_reason(&self, state: &State) -> Option<String> {
-        if self.last_index.lock().is_none() || state.federation().datacenters().next().is_none() {
+        // The caller may have read its state before the rollback was recorded.
+        let is_pending = self.last_index.is_some_and(|last_index| !state.has_rollback_after(last_index));
+        if !is_pending || state.federation().datacenters().next().is_none() {
             return state.handback_hold();
         }
 
@@ -65,7 +73,8 @@ impl Task for RollbackTask {
     fn step(&self, _observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let context = &self.0;
-            let Some(last_index) = *context.cluster.rollback.last_index.lock() else {
+            let PendingRollback { last_index, is_marker_cleared } = &*context.cluster.rollback;
+            let Some(last_index) = last_index.filter(|_| !is_marker_cleared.load(Ordering::Relaxed)) else {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };
 
@@ -86,7 +95,7 @@ impl Task for RollbackTask {
 
             // The applied state now has the hold.
             context.data_directory.clear_rollback_marker()?;
-            *context.cluster.rollback.last_index.lock() = None;
+            is_marker_cleared.store(true, Ordering::Relaxed);
             Ok(Step::Acted)
         }
         .boxed()
