@@ -22,7 +22,7 @@ use carrack_authority::{
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_client::ca::{CrlDatacenter, CrlEnforcement, CrlSubscriberEntry, UnlistedSerial};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::ServiceError;
 use crate::context::ServerContext;
@@ -31,6 +31,7 @@ use crate::context::ServerContext;
 const START_WAIT: Duration = Duration::from_secs(5);
 /// How long a CRL may lack a revoked certificate before the status reports that.
 const SIGNING_GRACE: Duration = Duration::from_secs(5);
+const SIGNING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SUBSCRIBERS_PER_PAGE: usize = 1000;
 /// Maximum number of issuers with an outdated CRL that the status names.
 const ISSUERS_NAMED_MAX: usize = 16;
@@ -71,6 +72,20 @@ pub async fn subscribe<F: Future<Output = Result<u64, ServiceError>>>(
             .map_err(|_| ServiceError::Busy)?;
     }
     Ok(applied.state.revisions().crl_revision())
+}
+
+/// Waits until the CRLs list the revocations that `state` has, so that a reader sees its own revocation. The server of
+/// an issuer may be down, so each revocation is awaited only until the status would report it.
+pub async fn wait_for_signing(server: &ServerContext, state: &State) {
+    let (started, now) = (Instant::now(), server.now());
+    for (serial, revoked_at) in unlisted_revocations(state).into_values().flatten() {
+        let deadline = started + SIGNING_GRACE.saturating_sub(now.since(revoked_at));
+        while Instant::now() < deadline
+            && server.replica.state().state.revocation().crls().listed_since(&serial).is_none()
+        {
+            sleep(SIGNING_POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Returns one page of this datacenter's subscribers.

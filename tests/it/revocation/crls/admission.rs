@@ -1,7 +1,7 @@
 //! CRLs of an old data directory, the permissions that CRLs need, and the changes that are refused while subscribers
 //! exist.
 
-use std::{fs, thread};
+use std::{fs, thread, time::Duration};
 
 use carrack_tests::{
     cluster::Cluster,
@@ -29,9 +29,10 @@ fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries() {
     let [before, after, unrevoked] = ["before", "after", "kept"].map(|service| Leaf::issue(&server, &token, service));
     server.carrack(&token, &["leaf", "revoke", &before.serial]).expect_output();
 
-    wait::until("a complete set of CRLs", || server.carrack(&token, &["ca", "crl"]).output_or_reason());
-    let verifier = Verifier::download(&server, &token, scratch.path());
-    verifier.assert(&before, REVOKED);
+    let verifier = wait::until("the first revocation", || {
+        let verifier = Verifier::download(&server, &token, scratch.path());
+        verifier.check(before.as_ref(), REVOKED).map(|()| verifier)
+    });
     verifier.assert(&after, VALID);
 
     let client = server.client().with_token(&token);
@@ -53,6 +54,24 @@ fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries() {
         });
     });
     verifier.assert(&unrevoked, VALID);
+}
+
+#[test]
+fn a_read_of_the_crls_waits_for_a_revocation_that_is_being_signed() {
+    /// After this time, a read no longer waits for the issuer's server.
+    const SIGNING_GRACE: Duration = Duration::from_secs(5);
+    let cluster = Cluster::form(1);
+    let server = cluster.any();
+    let scratch = temporary_directory();
+
+    // An issuer signs at most one CRL per second, so at least one of these revocations is delayed.
+    for leaf in ["first", "second", "third"].map(|service| Leaf::issue(server, &cluster.token, service)) {
+        let started = wait::now();
+        cluster.carrack(&["leaf", "revoke", &leaf.serial]).expect_output();
+
+        let verdict = Verifier::download(server, &cluster.token, scratch.path()).check(leaf.as_ref(), REVOKED);
+        assert!(verdict.is_ok() || started.elapsed() >= SIGNING_GRACE, "{verdict:?}");
+    }
 }
 
 #[test]

@@ -23,17 +23,17 @@ use carrack_client::{
     },
     value::Text,
 };
-use carrack_server::service::client_hosts;
-use carrack_server::service::{Session, crl};
+use carrack_http::{
+    error::HttpError,
+    response::{Reply, ResponseBuilder},
+    serial_number::serial,
+};
+use carrack_server::service::{Session, client_hosts, crl};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::{Instant, sleep};
 
-use super::{leaves::serial, roots::check_not_on_hold};
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::{Reply, ResponseBuilder},
-};
+use super::roots::check_not_on_hold;
+use crate::http::request::context::{RequestContext, StateView};
 
 /// How long a request waits for a complete set. Without subscribers, a new issuer is usable a moment before its CRL.
 const COMPLETION_WAIT: Duration = Duration::from_secs(3);
@@ -43,6 +43,9 @@ const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
     let (mut view, _) = request.watched(WatchKey::Crls).await?;
     check_not_on_hold(&request.api_state.context, view.state())?;
+
+    crl::wait_for_signing(request.server(), view.state()).await;
+    view.applied = request.local_view()?.applied;
 
     let deadline = Instant::now() + COMPLETION_WAIT;
     while let Some(gap) = gap(view.state()) {
