@@ -2,14 +2,13 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use carrack_base::{
-    log,
-    network::relay::{BoxedRelayStream, RelayListener},
-};
+use carrack_base::log;
 use tokio::{
     sync::{Semaphore, watch},
     time::{sleep, timeout},
 };
+
+use crate::network::{BoxedRelayStream, RelayListener};
 
 /// Delay before retrying after an `accept` error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -19,11 +19,10 @@ use carrack_base::{
     keys::{
         aws_lc::AwsLcKeyFactory,
         secret::{KeyFactory, SecretKey},
-        server_keys::ServerCredential,
     },
     local_sockets::LocalSockets,
     log,
-    tls::{clock::TlsClock, mesh::MeshTls},
+    tls::{clock::TlsClock, identity::ServerCredential},
 };
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
@@ -39,7 +38,7 @@ use tokio::{
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 
 pub(crate) use self::authorization::{Destination, Verdict};
-use crate::ProxyPorts;
+use crate::{ProxyPorts, tls::mesh::MeshTls};
 
 /// Delay before retrying a failed request to the agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);

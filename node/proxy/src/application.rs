@@ -9,13 +9,13 @@ use std::{
     sync::Arc,
 };
 
-use carrack_base::{
-    address::Address,
-    network::relay::{BoxedRelayStream, RelayNetwork},
-};
+use carrack_base::address::Address;
 use tokio::io::AsyncWriteExt;
 
-use crate::endpoints::{Endpoints, Selection, within_timeout};
+use crate::{
+    endpoints::{Endpoints, Selection, within_timeout},
+    network::{BoxedRelayStream, RelayNetwork},
+};
 
 /// One port of the application.
 pub(crate) struct Application {
@@ -100,7 +100,7 @@ pub(crate) async fn close(mut connection: BoxedRelayStream) {
 pub(crate) mod tests {
     use std::collections::VecDeque;
 
-    use carrack_base::network::relay::RelayListener;
+    use crate::network::RelayListener;
     use carrack_ports::BoxedStream;
     use futures::future::{BoxFuture, FutureExt, ready};
     use io::ErrorKind::{ConnectionRefused, TimedOut};

@@ -11,13 +11,7 @@ mod tried;
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::{
-    config::networks::Networks,
-    live_traffic::Cause,
-    log,
-    network::relay::{BoxedRelayStream, RelayNetwork},
-    tls::mesh::{CertificateRejected, NoGatewayRoute},
-};
+use carrack_base::{config::networks::Networks, live_traffic::Cause, log};
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::{
@@ -31,7 +25,11 @@ use self::{
     hosts::Host,
     state::{Availability, Pick, State, Target},
 };
-use crate::discovery::{EndpointList, Subscription};
+use crate::{
+    discovery::{EndpointList, Subscription},
+    network::{BoxedRelayStream, RelayNetwork},
+    tls::mesh::{CertificateRejected, NoGatewayRoute},
+};
 
 /// Timeout of one TCP connection attempt, and of one DNS lookup.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,15 +16,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, pin::pin, sync::Arc, time:
 
 use arc_swap::ArcSwap;
 use axum::{Router, http::StatusCode, routing::get};
-use carrack_base::{
-    log,
-    log_limiter::LogLimiter,
-    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
-    tls::{
-        HANDSHAKE_TIMEOUT,
-        client_hello::{ClientHello, ClientHelloError, ClientHelloParser, UNRECOGNIZED_NAME_ALERT},
-    },
-};
+use carrack_base::{log, log_limiter::LogLimiter, tls::HANDSHAKE_TIMEOUT};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::Semaphore,
@@ -48,8 +40,10 @@ use crate::{
     endpoints::{Declined, Endpoints, Selection, within_timeout},
     metered::Metered,
     metrics::OpenConnectionGuard,
+    network::{BoxedRelayStream, RelayListener, RelayNetwork},
     pending_hellos::PendingHellos,
     relay::Relay,
+    tls::client_hello::{ClientHello, ClientHelloError, ClientHelloParser, UNRECOGNIZED_NAME_ALERT},
 };
 
 /// Maximum number of connections. Each has up to 128 KiB of buffers.

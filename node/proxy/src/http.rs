@@ -17,11 +17,7 @@ mod transport;
 
 use std::{future::poll_fn, io, sync::Arc, task::Poll, time::Duration};
 
-use carrack_base::{
-    address::Address,
-    log,
-    network::relay::{BoxedRelayStream, RelayStream},
-};
+use carrack_base::{address::Address, log};
 use tokio::{
     io::{AsyncWriteExt, copy, sink},
     time::timeout,
@@ -33,6 +29,7 @@ use crate::{
     health::Health,
     inbound::{Ending, OpenConnection},
     metrics::ProxyMetrics,
+    network::{BoxedRelayStream, RelayStream},
     relay::DRAIN_TIMEOUT,
     transparent::ClientReport,
 };

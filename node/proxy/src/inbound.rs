@@ -6,17 +6,12 @@ mod open_connections;
 
 use std::{io, num::NonZeroU16, sync::Arc};
 
-use carrack_base::{
-    address::Address,
-    live_traffic::{Cause, Role},
-    log,
-    network::relay::{BoxedRelayStream, RelayListener},
-    tls::mesh::MeshPeer,
-};
+use carrack_base::{address::Address, log};
 use carrack_proto::traffic::{InboundPort, ProxyStatus};
 use futures::TryFutureExt;
 use tokio::sync::Semaphore;
 
+use self::open_connections::ConnectionGuard;
 pub(crate) use self::{
     clients::{Ending, InboundClients, forward},
     open_connections::{Grant, OpenConnection},
@@ -26,9 +21,9 @@ use crate::{
     accept::{ConnectionTracker, serve_connections},
     agent::Destination,
     application::Application,
-    health::Unavailable,
     http::HttpPort,
-    metrics::{Direction, Outcome},
+    network::{BoxedRelayStream, RelayListener},
+    record::{ConnectionRecord, Refusal},
 };
 
 /// The listener through which other services reach the local program.
@@ -87,47 +82,41 @@ impl Inbound {
     }
 
     async fn serve(&self, stream: BoxedRelayStream) -> io::Result<()> {
+        let port = self.destination.port.map(NonZeroU16::get);
+        let mut record = ConnectionRecord::inbound(&self.clients.metrics, port, self.destination.is_http);
+
+        // The boxed step is large, and would otherwise occupy memory for as long as the connection is open.
+        match Box::pin(self.admit(stream, &mut record)).await {
+            Ok((client, program, registration)) => {
+                let _established = record.established();
+                self.clients.serve(client, program, &registration.open, &record, self.http.as_ref()).await
+            }
+            Err(refusal) => record.reset(refusal),
+        }
+    }
+
+    /// Returns the connections of the client and of the application.
+    async fn admit(
+        &self,
+        stream: BoxedRelayStream,
+        record: &mut ConnectionRecord<'_>,
+    ) -> Result<(BoxedRelayStream, BoxedRelayStream, ConnectionGuard<'_>), Refusal> {
         // Proxies, gateways and Envoy try another instance after a reset that precedes the ServerHello. A gateway would
         // forward a TLS alert to its client instead.
-        self.check_health().await.map_err(io::Error::other)?;
+        self.clients.health.check_dependencies().await.map_err(Refusal::NotReady)?;
 
-        // The boxed steps are large, and would otherwise occupy memory for as long as the connection is open.
-        let (client, peer) = Box::pin(self.handshake(stream)).await?;
-        let name = peer.id.to_string();
-        let registration = self.clients.connections.register(peer, self.destination.clone());
-        let open = &registration.open;
-
-        if Box::pin(self.clients.authorize(open, &name)).await != Outcome::Allowed {
-            return Ok(());
-        }
-
-        let program = Box::pin(self.application.connect()).await.inspect_err(|error| {
-            log::warn!(to = self.to, %error, "cannot connect to the application behind this proxy");
-            self.clients.health.application.mark_down(error);
-
-            let traffic = self.clients.metrics.traffic.verified_peer(Role::Destination, &open.peer);
-            traffic.refuse(Cause::ApplicationDown, &error.to_string(), self.destination.port.map(NonZeroU16::get));
-        })?;
-        self.clients.serve(client, program, open, &name, self.http.as_ref()).await
-    }
-
-    async fn handshake(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let mesh = self.clients.agent.mesh();
         let accepted = if self.http.is_some() { mesh.accept_http(stream).await } else { mesh.accept(stream).await };
+        let (client, peer) = accepted.map_err(Refusal::Handshake)?;
+        record.identify_client(&peer);
 
-        accepted.inspect_err(|error| self.clients.count_failed_handshake(error))
-    }
+        let registration = self.clients.connections.register(peer, self.destination.clone());
+        self.clients.authorize(&registration.open, record.name()).await?;
 
-    async fn check_health(&self) -> Result<(), Unavailable> {
-        self.clients.health.check_dependencies().await.inspect_err(|reason| {
-            let outcome = match reason {
-                Unavailable::Agent => Outcome::Undecided,
-                Unavailable::CertificateExpired(_) => Outcome::Refused,
-                Unavailable::Application | Unavailable::Starting | Unavailable::Blocked(_) | Unavailable::Draining => {
-                    Outcome::Unavailable
-                }
-            };
-            self.clients.metrics.count(Direction::In, "", outcome);
-        })
+        let program = self.application.connect().await.inspect_err(|error| {
+            log::warn!(to = self.to, %error, "cannot connect to the application behind this proxy");
+            self.clients.health.application.mark_down(error);
+        });
+        Ok((client, program.map_err(Refusal::ApplicationDown)?, registration))
     }
 }

@@ -7,7 +7,7 @@
 //! for the proxy's leaf, the trust bundles and the revocations. `discovery` has the clients for the service catalog,
 //! and `registration` reports the health of the local program to it. On a port that is declared as HTTP, `http` replaces
 //! the inbound relay, and authorizes each request. `sidecar` takes the listeners from a registration instead of flags.
-//! `traffic` reports the counts and the proxy's state to the agent.
+//! Each connection's result goes to `record`, and `traffic` reports the counts and the proxy's state to the agent.
 //!
 //! In a Kubernetes pod, `transparent` adds the listeners to which [`redirect`] sends the application's own connections.
 //!
@@ -25,11 +25,15 @@ mod inbound;
 mod listeners;
 mod metered;
 mod metrics;
+mod monitoring_server;
+pub mod network;
 mod options;
 mod pending_hellos;
+mod record;
 mod registration;
 mod relay;
 mod sidecar;
+pub mod tls;
 mod traffic;
 mod transparent;
 mod trust;
@@ -48,7 +52,6 @@ use carrack_authority::spiffe::Name;
 use carrack_base::{
     local_sockets::{LocalSockets, UnixSockets},
     log,
-    network::relay::{RelayListener, RelayNetwork, RelayTcp},
     system::SystemClock,
     transparent::MeshCache,
 };
@@ -77,6 +80,7 @@ pub use self::{
     },
     endpoints::GATEWAY_HANDSHAKES_MAX,
     http::HttpOptions,
+    monitoring_server::MonitoringServer,
     options::{
         ParseUpstreamError, REMOTES_MAX, RemoteGroup, Remotes, SniRequired, Upstream, UpstreamError, UpstreamTarget,
     },
@@ -86,6 +90,7 @@ pub use self::{
     },
     transparent::{RedirectError, TransparentOptions, redirect},
 };
+use crate::network::{RelayListener, RelayNetwork, RelayTcp};
 
 /// Maximum number of connections per listener. Each takes two file descriptors, and about 200 KiB while it is busy.
 const CONNECTIONS_MAX: usize = 4096;
@@ -253,9 +258,7 @@ impl Proxy {
             self.connections.drain(timeout.saturating_sub(waited)).await;
             self.tasks.shutdown().await;
 
-            if let Some(listeners) = self.reporter.listeners.get() {
-                listeners.finish_reports().await;
-            }
+            self.reporter.finish().await;
         })
     }
 
@@ -319,6 +322,7 @@ impl Proxy {
             pod_addresses: self.options.pod_addresses.clone(),
             http_connection_age: self.options.http.connection_age,
             request_reports: Default::default(),
+            client_report: Default::default(),
             opened: Default::default(),
         });
         self.reporter.listeners.get_or_init(|| listeners).clone()
@@ -328,7 +332,7 @@ impl Proxy {
         let Some(options) = self.options.transparent.clone() else { return Ok(()) };
 
         let report = ClientReport::new(self.agent.clone(), identity, &options);
-        self.tasks.spawn(report.clone().run());
+        listeners.client_report.get_or_init(|| report.clone());
 
         let declared = self.options.http.ports.clone().into_iter();
         let http_ports = declared.map(|port| (port, listeners.start_http(port, Some(report.clone())))).collect();

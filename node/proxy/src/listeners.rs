@@ -2,16 +2,16 @@
 
 use std::{
     net::IpAddr,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use carrack_authority::catalog::InstanceFilter;
-use carrack_base::network::relay::RelayNetwork;
 use carrack_proto::traffic::{InboundPort, ProxyStatus};
-use futures::future::join_all;
+use futures::future::{OptionFuture, join, join_all};
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
+use tonic::Status;
 
 use crate::{
     ProxyError, Upstream, UpstreamTarget,
@@ -20,6 +20,7 @@ use crate::{
     http::{HttpPort, RequestReport},
     inbound::{Inbound, InboundClients},
     listen,
+    network::RelayNetwork,
     transparent::ClientReport,
     upstream::{Outbound, QueryRouter, RouteBuilder, RouteSource},
 };
@@ -32,7 +33,9 @@ pub(crate) struct Listeners {
     pub(crate) connections: ConnectionTracker,
     pub(crate) pod_addresses: Vec<IpAddr>,
     pub(crate) http_connection_age: Duration,
-    pub(crate) request_reports: Mutex<RequestReports>,
+    /// One report for each HTTP port of each inbound listener.
+    pub(crate) request_reports: Mutex<Vec<Arc<RequestReport>>>,
+    pub(crate) client_report: OnceLock<Arc<ClientReport>>,
     pub(crate) opened: Mutex<OpenedListeners>,
 }
 
@@ -43,13 +46,6 @@ pub(crate) struct OpenedListeners {
     upstreams: Vec<Weak<Outbound>>,
     intercepted_http_ports: Vec<u16>,
     changed_at: Option<Instant>,
-}
-
-/// One report for each HTTP port of each inbound listener, and the tasks that send them.
-#[derive(Default)]
-pub(crate) struct RequestReports {
-    reports: Vec<Arc<RequestReport>>,
-    tasks: JoinSet<()>,
 }
 
 impl Listeners {
@@ -104,10 +100,7 @@ impl Listeners {
     pub(crate) fn start_http(&self, port: u16, intercepted: Option<Arc<ClientReport>>) -> Arc<HttpPort> {
         let InboundClients { agent, service, metrics, health, .. } = &*self.clients;
         let report = Arc::new(RequestReport::new(agent.clone(), service.clone(), port));
-
-        let mut request_reports = self.request_reports.lock();
-        request_reports.tasks.spawn(report.clone().run());
-        request_reports.reports.push(report.clone());
+        self.request_reports.lock().push(report.clone());
 
         if intercepted.is_some() {
             self.opened.lock().intercepted_http_ports.push(port);
@@ -124,11 +117,12 @@ impl Listeners {
         })
     }
 
-    /// Stops the reports, and sends what they have counted since their last one.
-    pub(crate) async fn finish_reports(&self) {
-        let RequestReports { reports, mut tasks } = std::mem::take(&mut *self.request_reports.lock());
+    /// Sends the decided requests and the clients of each port. One failed report does not hold up the others.
+    pub(crate) async fn send_reports(&self) -> Result<(), Status> {
+        let requests = self.request_reports.lock().clone();
+        let clients = OptionFuture::from(self.client_report.get().map(|report| report.send()));
 
-        tasks.shutdown().await;
-        join_all(reports.iter().map(|report| report.send_before_exit())).await;
+        let (requests, clients) = join(join_all(requests.iter().map(|report| report.send())), clients).await;
+        requests.into_iter().chain(clients).collect()
     }
 }

@@ -7,10 +7,11 @@ use std::{
     task::{Context, Poll},
 };
 
-use carrack_base::network::relay::{BoxedRelayStream, RelayStream, TransportState};
 use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::network::{BoxedRelayStream, RelayStream, TransportState};
 
 /// Maximum number of bytes that accumulate before the counter is updated. It is also updated whenever a read would
 /// block.

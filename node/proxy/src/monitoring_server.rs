@@ -3,7 +3,6 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use axum::Router;
-use carrack_api::http::serve::serve;
 use carrack_base::{
     network::{Listen, Network, Tcp},
     open_files::OpenFileLimit,
@@ -11,10 +10,10 @@ use carrack_base::{
     telemetry::{labels::Port, metrics::Metrics},
     tls::acceptor::{Acceptor, ConnectionLimits},
 };
-use carrack_proxy::ProxyError;
+use carrack_http::{listen::accept, serve::serve};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::listeners::accept;
+use crate::ProxyError;
 
 /// The process's open file limit is divided by this number to get the listener's share.
 const OPEN_FILES_DIVISOR: usize = 16;

@@ -2,6 +2,8 @@
 //! first, so a truncated stream never looks complete. `SO_LINGER` is set to zero when the socket opens, because a
 //! killed process has no chance to set it later.
 
+mod send_queue;
+
 use std::{
     io::{self, IoSlice},
     net::SocketAddr,
@@ -11,6 +13,10 @@ use std::{
     time::Duration,
 };
 
+use carrack_base::{
+    log,
+    network::{bind, enable_nodelay, lookup},
+};
 use carrack_ports::{BoxedStream, Stream};
 use futures::future::{BoxFuture, FutureExt, ready};
 use socket2::{SockRef, TcpKeepalive};
@@ -19,8 +25,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{bind, enable_nodelay, lookup, send_queue::SendQueue};
-use crate::log;
+use crate::network::send_queue::SendQueue;
 
 /// TCP keepalive settings. A dead peer on an idle connection is detected after 30 s + 3 × 10 s.
 const KEEP_ALIVE: TcpKeepalive =
@@ -101,7 +106,7 @@ pub trait RelayListener: Send {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedRelayStream, SocketAddr)>>;
 }
 
-/// The production network for proxies: TCP with keepalive and reset on drop. Servers and agents use [`super::Tcp`].
+/// The production network for proxies: TCP with keepalive and reset on drop. Servers and agents use [`carrack_base::network::Tcp`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RelayTcp;
 

@@ -6,10 +6,9 @@ use carrack_authority::{
     catalog::{FAILOVER_DATACENTERS_MAX, GATEWAY_SERVICE, QueryTarget},
     spiffe::{Name, SpiffeError, SpiffeUri, TrustDomain},
 };
-use carrack_base::{
-    address::Address,
-    tls::server_name::{InvalidSniName, SniName},
-};
+use carrack_base::address::Address;
+
+use crate::tls::server_name::{InvalidSniName, SniName};
 
 /// Maximum number of addresses in one list, from one DNS lookup, and tried for one connection and datacenter.
 pub const REMOTES_MAX: usize = 64;

@@ -10,15 +10,14 @@ use std::{
     time::Duration,
 };
 
-use carrack_base::{
-    log,
-    network::relay::{RelayStream, TransportState},
-};
+use carrack_base::log;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf},
     time::{Instant, sleep, timeout_at},
 };
+
+use crate::network::{RelayStream, TransportState};
 
 /// Maximum size of one read: four TLS records.
 const COPY_BYTES: usize = 64 * 1024;

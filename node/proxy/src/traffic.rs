@@ -6,15 +6,13 @@ mod report;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::{
-    live_traffic::{Cause, Counts, Failure, Pair, Peer, Role, age_ms},
-    tls::mesh::MeshPeer,
-};
+use carrack_base::live_traffic::{Cause, Counts, Failure, Pair, Peer, Role, age_ms};
 use carrack_proto::traffic::Sample;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub(crate) use self::report::Reporter;
+use crate::tls::mesh::MeshPeer;
 
 /// Maximum number of peers with unreported traffic or an open connection. A server accepts fewer, and reports that.
 const PEERS_MAX: usize = 4096;

@@ -6,6 +6,7 @@
 //! installs the redirect, `probes` runs the kubelet's probes, and `report` collects the clients for `carrack mtls status`.
 
 mod inbound;
+mod nftables;
 mod opening;
 mod outbound;
 mod probes;
@@ -21,16 +22,15 @@ use std::{
 };
 
 use carrack_authority::transparent::{INBOUND_PORT, OUTBOUND_PORT, probe::PodProbe};
-use carrack_base::{config::networks::Networks, network::relay::RelayNetwork, transparent::MeshCache};
+use carrack_base::{config::networks::Networks, transparent::MeshCache};
 use tokio::task::JoinSet;
 
 pub use self::rules::{RedirectError, redirect};
 use self::{inbound::InterceptedInbound, outbound::InterceptedOutbound, routes::Routes};
-pub(crate) use self::{probes::Probes, report::ClientReport, startup::StartBlocker};
-use crate::{ProxyError, accept::ConnectionTracker, http::HttpPort, inbound::InboundClients, listen};
-
-/// The label of a peer without a certificate in metrics and logs. No service or SPIFFE ID has this name.
-pub(crate) const PLAINTEXT_PEER: &str = "(plaintext)";
+pub(crate) use self::{outbound::ConnectError, probes::Probes, report::ClientReport, startup::StartBlocker};
+use crate::{
+    ProxyError, accept::ConnectionTracker, http::HttpPort, inbound::InboundClients, listen, network::RelayNetwork,
+};
 
 /// The facts about a transparent proxy's pod and cluster.
 #[derive(Clone, Debug)]

@@ -10,12 +10,15 @@ use carrack_authority::{
     key::Der,
     spiffe::{SpiffeUri, TrustDomain},
 };
-use carrack_base::{grpc_client::failure_reason, log, tls::mesh::TrustUpdate};
+use carrack_base::{grpc_client::failure_reason, log};
 use carrack_proto::socket::{Trust, WatchTrustRequest, connections_client::ConnectionsClient};
 use tokio::{sync::watch, time::sleep};
 use tonic::Status;
 
-use crate::agent::{AgentClient, RETRY_DELAY, certificates};
+use crate::{
+    agent::{AgentClient, RETRY_DELAY, certificates},
+    tls::mesh::TrustUpdate,
+};
 
 /// Size limit of an update. The maximum number of revocations in a datacenter takes 4.4 MB.
 const UPDATE_BYTES_MAX: usize = 32 << 20;

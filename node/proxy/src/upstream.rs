@@ -9,17 +9,9 @@ mod route;
 use std::{future::pending, io, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::SpiffeId;
-use carrack_base::{
-    live_traffic::{Cause, Failure, Peer, Role},
-    log,
-    network::relay::{BoxedRelayStream, RelayListener},
-    tls::mesh::{ExpectedPeer, MeshPeer},
-};
+use carrack_base::{live_traffic::Peer, log};
 use carrack_proto::traffic;
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep},
-};
+use tokio::{sync::Semaphore, time::sleep};
 
 pub(super) use self::{query::QueryRouter, route::RouteBuilder};
 use self::{
@@ -30,11 +22,11 @@ use crate::{
     CONNECTIONS_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget,
     accept::{ConnectionTracker, serve_connections},
     agent::{AgentClient, ProxyIdentity, SharedAgent},
-    discovery::NoQuery,
-    endpoints::{failure_cause, is_caused_by},
-    metered::Metered,
-    metrics::{Direction, Outcome, ProxyMetrics},
+    metrics::ProxyMetrics,
+    network::{BoxedRelayStream, RelayListener},
+    record::{ConnectionRecord, Refusal},
     relay::Relay,
+    tls::mesh::{ExpectedPeer, MeshPeer},
 };
 
 /// A connection that lasts this long counts as working. In TLS 1.3, a denial arrives only after the client's handshake.
@@ -105,59 +97,42 @@ impl Outbound {
     }
 
     async fn serve(&self, program: BoxedRelayStream) {
-        let name = self.name.as_str();
-        let metrics = &self.metrics;
-
-        let started_at = Instant::now();
+        let mut record = ConnectionRecord::outbound(&self.metrics);
         let (preferred_peer, connected) = self.routes.connect().await;
-        let preferred = || metrics.traffic.peer(Role::Source, preferred_peer.clone());
+        record.identify_server(&self.name, preferred_peer);
 
-        let UpstreamConnection { stream: service, peer, datacenter } = match connected {
-            Ok(connected) => connected,
-            Err(error) => {
-                let cause = if is_caused_by::<NoQuery>(&error) { Cause::NoInstance } else { failure_cause(&error) };
-                preferred().refuse(cause, &error.to_string(), None);
-                metrics.count(Direction::Out, name, Outcome::Refused);
-                if self.repeat_limiter.as_ref().is_none_or(|limiter| limiter.admit(error.to_string())) {
-                    log::warn!(service = name, %error, "cannot connect to an upstream service");
-                }
-                return;
+        match connected {
+            Ok(UpstreamConnection { stream: service, peer, datacenter }) => {
+                record.reached(&peer, datacenter.as_ref());
+                relay_to_service(&self.agent, &record, program, service, &peer).await;
             }
-        };
-
-        metrics.count(Direction::Out, name, Outcome::Allowed);
-        if let Some(datacenter) = &datacenter {
-            metrics.count_datacenter(name, datacenter);
+            Err(error) => {
+                if self.repeat_limiter.as_ref().is_none_or(|limiter| limiter.admit(error.to_string())) {
+                    log::warn!(service = self.name, %error, "cannot connect to an upstream service");
+                }
+                record.refused(&Refusal::Upstream(error));
+            }
         }
-
-        // A failover also ends a failure, although another datacenter gets the connection.
-        if preferred_peer != Peer::from_id(peer.id.clone()) {
-            preferred().succeed();
-        }
-        relay_to_service(&self.agent, metrics, name, program, service, &peer, started_at.elapsed()).await;
     }
 }
 
 /// Relays a local program's connection for as long as the service's certificate stays valid.
 pub(crate) async fn relay_to_service(
     agent: &AgentClient,
-    metrics: &ProxyMetrics,
-    name: &str,
+    record: &ConnectionRecord<'_>,
     program: BoxedRelayStream,
     mut service: BoxedRelayStream,
     peer: &MeshPeer,
-    latency: Duration,
 ) {
-    let traffic = metrics.traffic.verified_peer(Role::Source, peer);
-    let _counted = traffic.open(Some(latency));
+    let name = record.name();
+    let established = record.established();
     let confirm = async {
         sleep(REFUSAL_DELAY_MAX).await;
-        traffic.succeed();
+        established.confirm();
         pending().await
     };
 
-    let _open = metrics.track_open(Direction::Out, name);
-    let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
+    let (mut program, _open) = record.meter(program);
     let relay = Relay::new(&mut program, &mut *service);
 
     tokio::select! {
@@ -165,7 +140,7 @@ pub(crate) async fn relay_to_service(
         biased;
         reason = agent.mesh().wait_until_distrusted(peer) => {
             log::warn!(service = name, reason, "resetting a connection because the upstream is no longer trusted");
-            metrics.count(Direction::Out, name, Outcome::Ended);
+            record.ended();
         }
         // An expired certificate cannot be revoked, so a connection must not outlive it.
         () = agent.sleep_until(peer.not_after) => {
@@ -177,11 +152,8 @@ pub(crate) async fn relay_to_service(
             }
 
             match relayed {
-                Err(error) if relay.has_server_failed_silently() => {
-                    let cause = if failure_cause(&error) == Cause::Handshake { Cause::Handshake } else { Cause::Reset };
-                    traffic.fail(Failure::new(cause, &error.to_string(), None));
-                }
-                _ => traffic.succeed(),
+                Err(error) if relay.has_server_failed_silently() => established.fail(&error),
+                _ => established.confirm(),
             }
         }
         () = confirm => {}

@@ -7,10 +7,7 @@ use carrack_authority::{
     access::intention::{ClientId, RequestRules, ServicePort},
     spiffe::Name,
 };
-use carrack_base::{
-    grpc_client::{call_with_timeout, failure_reason},
-    tls::mesh::MeshPeer,
-};
+use carrack_base::grpc_client::{call_with_timeout, failure_reason};
 use carrack_proto::{
     convert::socket::rules_from_wire,
     envoy_auth::{
@@ -25,6 +22,7 @@ use carrack_proto::{
 use tonic::Status;
 
 use super::AgentClient;
+use crate::tls::mesh::MeshPeer;
 
 /// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.
 const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
@@ -115,8 +113,10 @@ impl AgentClient {
         service: &Name,
         port: u16,
         clients: Vec<RequestCounts>,
+        has_dropped_clients: bool,
     ) -> Result<(), Status> {
-        let request = ReportRequestsRequest { service: service.to_string(), port: port.into(), clients };
+        let request =
+            ReportRequestsRequest { service: service.to_string(), port: port.into(), clients, has_dropped_clients };
         let mut client = ConnectionsClient::new(self.current_channel()?);
 
         call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.report_requests(request)).await.map(drop)

@@ -2,10 +2,10 @@
 
 use std::{io, sync::Arc};
 
-use carrack_base::network::relay::BoxedRelayStream;
 use tokio::time::timeout;
 
 use super::{Endpoints, FAILOVER_DELAY, state::Target};
+use crate::network::BoxedRelayStream;
 
 /// Maximum number of concurrent probes of one destination.
 pub(super) const PROBES_MAX: usize = 16;

@@ -9,7 +9,6 @@ use carrack_authority::catalog::{
     Endpoint,
     EndpointHealth::{self, Critical, Passing, Unconfirmed, Warning},
 };
-use carrack_base::network::relay::RelayListener;
 use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt, pending, ready};
 use tokio::{
@@ -23,7 +22,7 @@ use super::{
     state::{BACKOFF_MAX, BACKOFF_MIN},
     *,
 };
-use crate::REMOTES_MAX;
+use crate::{REMOTES_MAX, network::RelayListener};
 
 #[derive(Clone, Copy)]
 enum Fault {

@@ -2,12 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use carrack_base::{
-    local_sockets::LocalSockets,
-    log,
-    log_limiter::LogLimiter,
-    network::relay::{RelayListener, RelayNetwork},
-};
+use carrack_base::{local_sockets::LocalSockets, log, log_limiter::LogLimiter};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::sleep};
 
@@ -15,6 +10,7 @@ use super::{GatewayRegistration, catalog_routes::CatalogRoutes};
 use crate::{
     agent::AgentSocket,
     discovery::{Registrar, Unregistered},
+    network::{RelayListener, RelayNetwork},
     registration::RegisteredListener,
 };
 

@@ -6,13 +6,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::{config::networks::Networks, network::relay::RelayNetwork};
+use carrack_base::config::networks::Networks;
 use tokio::{task::AbortHandle, time::Instant};
 
 use crate::{
     agent::AgentSocket,
     discovery::{DiscoveryError, Subscription, Subscriptions},
     endpoints::{Endpoints, Selection, ShuffleSeed},
+    network::RelayNetwork,
 };
 
 /// Maximum number of services with a lasting subscription.

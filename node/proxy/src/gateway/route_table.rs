@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, io, path::Path, str::FromStr, sync::Arc};
 
 use carrack_authority::text::redacted::Redacted;
-use carrack_base::{address::Address, config::networks::Networks, input_file::read_text, tls::server_name::SniName};
+use carrack_base::{address::Address, config::networks::Networks, input_file::read_text};
 
 use super::route_file::{self, CATALOG_KEY, RouteValue};
+use crate::tls::server_name::SniName;
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 const ROUTES_MAX: usize = 10_000;

@@ -1,7 +1,8 @@
 //! Extracts the service from a server name of the form `SERVICE.NAMESPACE.DATACENTER.internal.TRUST_DOMAIN`.
 
 use carrack_authority::{catalog::GATEWAY_SERVICE, spiffe::Name};
-use carrack_base::tls::client_hello::ClientHello;
+
+use crate::tls::client_hello::ClientHello;
 
 /// Returns the service that a client requests from the wildcard `route`, or `None` if its SNI names no routable service.
 ///

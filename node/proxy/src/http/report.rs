@@ -1,22 +1,19 @@
-//! Reports the requests that HTTP rules have decided to the agent, in batches, for `carrack edges`. The agent itself counts
+//! Collects the requests that HTTP rules have decided, for `carrack edges`. The agent itself counts
 //! the connections to which no such rules apply.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::{grpc_client::failure_reason, log};
 use carrack_proto::socket::RequestCounts;
 use parking_lot::Mutex;
-use tokio::{
-    sync::Notify,
-    time::{sleep, timeout},
-};
 use tonic::Status;
 
 use crate::agent::SharedAgent;
 
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of clients with unreported requests. Further clients appear only in the proxy's own metrics.
+/// Maximum number of clients with unreported requests. `carrack edges` warns about further clients.
 const CLIENTS_MAX: usize = 4096;
 /// Maximum number of clients per call. The longest SPIFFE IDs then still fit the agent's size limit.
 const BATCH_CLIENTS_MAX: usize = 100;
@@ -27,52 +24,35 @@ pub(crate) struct RequestReport {
     port: u16,
     /// The unreported counts, by the client's SPIFFE ID.
     clients: Mutex<BTreeMap<String, RequestCounts>>,
-    has_counts: Notify,
+    /// Whether a client has exceeded the limit since the last report.
+    has_dropped: AtomicBool,
 }
 
 impl RequestReport {
     pub(crate) fn new(agent: SharedAgent, service: Name, port: u16) -> Self {
-        Self { agent, service, port, clients: Mutex::default(), has_counts: Notify::new() }
+        Self { agent, service, port, clients: Mutex::default(), has_dropped: AtomicBool::new(false) }
     }
 
     pub(super) fn count(&self, client: &str, is_allowed: bool) {
         let mut clients = self.clients.lock();
         if !clients.contains_key(client) && clients.len() < CLIENTS_MAX {
             clients.insert(client.into(), RequestCounts { client_id: client.into(), ..RequestCounts::default() });
-            self.has_counts.notify_one();
         }
 
-        let Some(counts) = clients.get_mut(client) else { return };
+        let Some(counts) = clients.get_mut(client) else { return self.has_dropped.store(true, Relaxed) };
         let count = if is_allowed { &mut counts.allowed } else { &mut counts.denied };
         *count = count.saturating_add(1);
         counts.was_last_allowed = is_allowed;
     }
 
-    /// Sends the reports until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>) {
-        loop {
-            if self.clients.lock().is_empty() {
-                self.has_counts.notified().await;
-            }
-
-            sleep(REPORT_INTERVAL).await;
-            if let Err(status) = self.send_all().await {
-                log::debug!(reason = failure_reason(&status), "cannot report requests to the agent; retrying");
-            }
-        }
-    }
-
-    pub(crate) async fn send_before_exit(&self) {
-        if !matches!(timeout(REPORT_INTERVAL, self.send_all()).await, Ok(Ok(()))) {
-            log::warn!("cannot report the last requests to the agent, so `carrack edges` does not count them");
-        }
-    }
-
-    async fn send_all(&self) -> Result<(), Status> {
+    /// Sends the unreported counts. After an error, they stay for the next call.
+    pub(crate) async fn send(&self) -> Result<(), Status> {
         let unreported = Vec::from_iter(self.clients.lock().values().cloned());
 
         for batch in unreported.chunks(BATCH_CLIENTS_MAX) {
-            self.agent.report_requests(&self.service, self.port, batch.to_vec()).await?;
+            let has_dropped = self.has_dropped.load(Relaxed);
+            self.agent.report_requests(&self.service, self.port, batch.to_vec(), has_dropped).await?;
+            self.has_dropped.fetch_and(!has_dropped, Relaxed);
             self.subtract(batch);
         }
         Ok(())

@@ -16,7 +16,6 @@ use carrack_base::{
     live_traffic::{self, Cause, Peer, Role},
     log,
     log_limiter::LogLimiter,
-    network::relay::{BoxedRelayStream, RelayStream, TransportState},
 };
 use futures::task::AtomicWaker;
 use hyper::{Method, Uri, header::HeaderValue};
@@ -29,9 +28,10 @@ use tokio::{
 use super::{Failure, HttpPort, head::Head, rejection::Rejection, transport::Transport};
 use crate::{
     inbound::{Ending, Grant, OpenConnection},
+    network::{BoxedRelayStream, RelayStream, TransportState},
+    record::PLAINTEXT_PEER,
     relay::CHECK_INTERVAL,
     traffic::PeerTraffic,
-    transparent::PLAINTEXT_PEER,
 };
 
 /// How long the proxy uses the last rules while the agent makes no decisions, and how long a request waits for one.

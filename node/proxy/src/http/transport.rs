@@ -9,13 +9,14 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use carrack_base::network::relay::{BoxedRelayStream, RelayStream, TransportState};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::Instant,
 };
+
+use crate::network::{BoxedRelayStream, RelayStream, TransportState};
 
 /// Maximum number of bytes that the proxy reads ahead of hyper. It exceeds the first frames of an HTTP/2 server.
 const LOOKAHEAD_BYTES_MAX: usize = 1024;

@@ -3,23 +3,17 @@
 use std::{io, sync::Arc};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::{
-    grpc_client::failure_reason,
-    live_traffic::{Cause, Peer, Role},
-    log,
-    network::relay::BoxedRelayStream,
-    tls::mesh::CertificateRejected,
-    transparent::MeshCache,
-};
+use carrack_base::{grpc_client::failure_reason, log, transparent::MeshCache};
 
 use super::open_connections::{OpenConnection, OpenConnections};
 use crate::{
     agent::SharedAgent,
-    endpoints::is_caused_by,
     health::Health,
     http::HttpPort,
     metered::Metered,
-    metrics::{Direction, Outcome, ProxyMetrics},
+    metrics::ProxyMetrics,
+    network::BoxedRelayStream,
+    record::{ConnectionRecord, Refusal},
     relay::Relay,
 };
 
@@ -58,23 +52,13 @@ impl InboundClients {
         );
     }
 
-    pub(crate) fn count_failed_handshake(&self, error: &io::Error) {
-        self.metrics.count(Direction::In, "", Outcome::Refused);
-
-        // Any other error can come from a TCP health check, which is not traffic.
-        if is_caused_by::<CertificateRejected>(error) {
-            let traffic = self.metrics.traffic.peer(Role::Destination, Peer::Unidentified);
-            traffic.refuse(Cause::CertificateRejected, &error.to_string(), None);
-        }
-    }
-
-    /// Requests and counts the first decision for a connection. `name` is the client's SPIFFE ID.
-    pub(crate) async fn authorize(&self, open: &OpenConnection, name: &str) -> Outcome {
-        let outcome = match self.connections.authorize(open).await {
-            Ok(None) => Outcome::Allowed,
+    /// Requests the first decision for a connection. `name` is the client's SPIFFE ID.
+    pub(crate) async fn authorize(&self, open: &OpenConnection, name: &str) -> Result<(), Refusal> {
+        match self.connections.authorize(open).await {
+            Ok(None) => Ok(()),
             Ok(Some(reason)) => {
                 log::info!(client = name, reason, "denied a client connection");
-                Outcome::Denied
+                Err(Refusal::Denied(reason))
             }
             Err(status) => {
                 let reason = failure_reason(&status);
@@ -86,15 +70,9 @@ impl InboundClients {
 
                 // This client's certificate may have caused the error, so only a probe can mark the agent as down.
                 self.health.authorization.request_probe();
-
-                let traffic = self.metrics.traffic.verified_peer(Role::Destination, &open.peer);
-                traffic.refuse(Cause::Undecided, &reason, None);
-                Outcome::Undecided
+                Err(Refusal::Undecided(reason))
             }
-        };
-
-        self.metrics.count(Direction::In, name, outcome);
-        outcome
+        }
     }
 
     /// Forwards an authorized connection until it closes, is denied, or its certificate expires.
@@ -103,18 +81,11 @@ impl InboundClients {
         client: BoxedRelayStream,
         program: BoxedRelayStream,
         open: &Arc<OpenConnection>,
-        name: &str,
+        record: &ConnectionRecord<'_>,
         http: Option<&Arc<HttpPort>>,
     ) -> io::Result<()> {
-        let program = Metered::new(program, self.metrics.bytes(Direction::In, name));
-        let _open = self.metrics.track_open(Direction::In, name);
-
-        // On an HTTP port, only a request shows that the pair works.
-        let traffic = self.metrics.traffic.verified_peer(Role::Destination, &open.peer);
-        let _counted = traffic.open(None);
-        if http.is_none() {
-            traffic.succeed();
-        }
+        let (program, _open) = record.meter(program);
+        let name = record.name();
 
         let mut denial = open.denial.subscribe();
         let ending = tokio::select! {
@@ -134,7 +105,7 @@ impl InboundClients {
 
         if let Ending::Denied(reason) = ending {
             log::info!(client = name, reason, "closing an open connection because the client is now denied");
-            self.metrics.count(Direction::In, name, Outcome::Ended);
+            record.ended();
         }
         Ok(())
     }

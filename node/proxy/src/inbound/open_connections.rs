@@ -11,7 +11,7 @@ use std::{
 };
 
 use carrack_authority::{access::intention::RequestRules, spiffe::Name, transparent::policy::MeshMode};
-use carrack_base::{tls::mesh::MeshPeer, transparent::MeshCache};
+use carrack_base::transparent::MeshCache;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
 use tonic::Status;
@@ -19,6 +19,7 @@ use tonic::Status;
 use crate::{
     agent::{Destination, RETRY_DELAY, SharedAgent, Verdict},
     health::Health,
+    tls::mesh::MeshPeer,
 };
 
 /// Maximum number of clients whose rules are kept for their next connection.

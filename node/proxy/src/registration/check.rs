@@ -3,7 +3,6 @@
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use carrack_authority::catalog::{CheckKind, CheckStatus};
-use carrack_base::network::relay::RelayNetwork;
 use tokio::{
     io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy_buf, sink},
     time::timeout,
@@ -13,6 +12,7 @@ use super::{CheckUrl, ValidatedRegistration};
 use crate::{
     application::{Application, Reached, close},
     endpoints::within_timeout,
+    network::RelayNetwork,
 };
 
 /// Maximum number of bytes that are read from a response.

@@ -10,12 +10,11 @@ use std::{
     sync::Arc,
 };
 
-use carrack_base::{
-    log,
-    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
-};
+use carrack_base::log;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
+
+use crate::network::{BoxedRelayStream, RelayListener, RelayNetwork};
 
 pub(crate) struct RegisteredListener {
     network: Arc<dyn RelayNetwork>,

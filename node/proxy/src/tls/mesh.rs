@@ -11,6 +11,15 @@ use carrack_authority::{
     time::Timestamp,
     x509::chain::Usage,
 };
+use carrack_base::tls::{
+    HANDSHAKE_TIMEOUT,
+    client::{placeholder_server_name, timed_out},
+    clock::TlsClock,
+    config::{mutual_client, mutual_server},
+    identity::{IdentityError, ServerCredential, ServerIdentity},
+    peer::PeerRefusal,
+    peer_policy::{AdmissionRule, PeerSide},
+};
 use futures::future::BoxFuture;
 use rustls::{
     AlertDescription, ClientConfig, ServerConfig,
@@ -22,20 +31,8 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector, TlsStream};
 
 use self::trust::MeshTrust;
 pub use self::trust::{MeshPeer, TrustUpdate};
-use super::{
-    HANDSHAKE_TIMEOUT,
-    client::{placeholder_server_name, timed_out},
-    clock::TlsClock,
-    config::{mutual_client, mutual_server},
-    identity::{IdentityError, ServerIdentity},
-    peer::PeerRefusal,
-    peer_policy::{AdmissionRule, PeerSide},
-    server_name::SniName,
-};
-use crate::{
-    keys::server_keys::ServerCredential,
-    network::relay::{BoxedRelayStream, RelayStream, TransportState},
-};
+use super::server_name::SniName;
+use crate::network::{BoxedRelayStream, RelayStream, TransportState};
 
 /// The ALPN names in order of preference. The application may not support HTTP/2, and gRPC clients offer only `h2`.
 const HTTP_PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"h2"];

@@ -1,4 +1,4 @@
-//! Streams the proxy's state and its traffic counts to the agent. An idle proxy sends nothing.
+//! Sends the proxy's state and all of its traffic counts to the agent. An idle proxy sends nothing.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -12,8 +12,8 @@ use carrack_base::{
     log,
 };
 use carrack_proto::traffic::{ProxyReport, ProxyStatus, proxy_reports_client::ProxyReportsClient};
-use futures::{Stream, StreamExt, stream};
-use tokio::time::{Instant, sleep};
+use futures::{Stream, StreamExt, future::join, stream};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use crate::{agent::SharedAgent, health::Health, listeners::Listeners, metrics::ProxyMetrics};
@@ -37,6 +37,33 @@ type State = (ProxyStatus, Option<Instant>);
 impl Reporter {
     /// Sends the reports until the future is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
+        join(self.clone().stream_live_traffic(), self.send_stored_counts()).await;
+    }
+
+    /// Sends what was counted since the last report, before the proxy exits.
+    pub(crate) async fn finish(&self) {
+        let Some(listeners) = self.listeners.get() else { return };
+        if !matches!(timeout(REPORT_INTERVAL, listeners.send_reports()).await, Ok(Ok(()))) {
+            log::warn!("cannot report the last traffic to the agent, so `carrack edges` does not count it");
+        }
+    }
+
+    /// Sends the counts that the servers store. Unlike the live traffic, they are kept until the agent confirms them.
+    async fn send_stored_counts(&self) {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            if let Some(listeners) = self.listeners.get()
+                && let Err(status) = listeners.send_reports().await
+            {
+                log::debug!(
+                    reason = failure_reason(&status),
+                    "cannot report requests and clients to the agent; retrying"
+                );
+            }
+        }
+    }
+
+    async fn stream_live_traffic(self: Arc<Self>) {
         let mut interrupted_at: Option<Instant> = None;
 
         loop {

@@ -12,14 +12,7 @@ use std::{
 };
 
 use carrack_authority::transparent::SIDECAR_PORTS;
-use carrack_base::{
-    live_traffic::{Cause, Peer, Role},
-    log,
-    log_limiter::LogLimiter,
-    network::relay::{BoxedRelayStream, RelayListener},
-    tls::HANDSHAKE_TIMEOUT,
-};
-use carrack_proto::convert::mesh::PortClient;
+use carrack_base::{log, log_limiter::LogLimiter, tls::HANDSHAKE_TIMEOUT};
 use tokio::{
     io::AsyncWriteExt,
     sync::Semaphore,
@@ -27,18 +20,17 @@ use tokio::{
 };
 
 use super::{
-    Admission, Interception, PLAINTEXT_PEER,
+    Admission, Interception,
     opening::{Inspected, Opening},
-    report::service_of,
 };
 use crate::{
     accept::{ConnectionTracker, serve_connections},
     agent::Destination,
     gateway::CONNECTIONS_MAX,
     inbound::{OpenConnection, forward},
-    metered::Metered,
-    metrics::{Direction, Outcome},
+    network::{BoxedRelayStream, RelayListener},
     pending_hellos::PendingHellos,
+    record::{ConnectionRecord, Refusal},
     relay::DRAIN_TIMEOUT,
 };
 
@@ -48,9 +40,6 @@ const SILENCE_MAX: Duration = Duration::from_millis(100);
 const PARTIAL_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// A busy application can leave a connection in its backlog for several retransmissions.
 const APPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The intervals at which open connections are reported again.
-const OPEN_PLAINTEXT_INTERVAL: Duration = Duration::from_secs(10);
-const OPEN_MTLS_INTERVAL: Duration = Duration::from_secs(3600);
 
 pub(super) struct InterceptedInbound {
     interception: Arc<Interception>,
@@ -87,18 +76,22 @@ impl InterceptedInbound {
     }
 
     async fn serve(&self, stream: BoxedRelayStream, source: IpAddr) -> io::Result<()> {
-        // Ports that are bound to loopback stay private, and an application that trusts loopback does not trust the mesh.
+        let Interception { clients, report, http_ports, .. } = &*self.interception;
         let destination = stream.original_destination()?;
-        if destination.ip().is_loopback() || SIDECAR_PORTS.contains(&destination.port()) {
-            self.interception.clients.metrics.count(Direction::In, "", Outcome::Refused);
-            return Err(io::Error::other(format!("{destination} is not an address of the application")));
+        let port = destination.port();
+        let record = ConnectionRecord::intercepted(&clients.metrics, report, port, http_ports.contains_key(&port));
+
+        // Ports that are bound to loopback stay private, and an application that trusts loopback does not trust the mesh.
+        if destination.ip().is_loopback() || SIDECAR_PORTS.contains(&port) {
+            return record.reset(Refusal::NotApplication(destination));
         }
 
         // The boxed steps are large, and would otherwise occupy memory for as long as the connection is open.
         let mut accepted = Accepted { client: Inspected::new(stream), source, destination, application: None };
         match Box::pin(self.read_opening(&mut accepted)).await? {
-            Some(Opening::Mesh) => self.serve_mtls(accepted).await,
-            opening => self.serve_plaintext(accepted, opening).await,
+            Ok(Some(Opening::Mesh)) => self.serve_mtls(accepted, record).await,
+            Ok(opening) => self.serve_plaintext(accepted, opening, record).await,
+            Err(refusal) => record.reset(refusal),
         }
     }
 
@@ -107,47 +100,48 @@ impl InterceptedInbound {
         mesh.policy().is_some_and(|versioned| versioned.policy.allows_plaintext(&options.account, port))
     }
 
-    /// Returns `None` if the client is still silent, and a proxy's ClientHello could yet arrive.
-    async fn read_opening(&self, accepted: &mut Accepted) -> io::Result<Option<Opening>> {
+    /// Returns `None` if the client is still silent, and a proxy's ClientHello could yet arrive. An I/O error means that
+    /// the client has left before it sent anything that counts as traffic.
+    async fn read_opening(&self, accepted: &mut Accepted) -> io::Result<Result<Option<Opening>, Refusal>> {
         let client = &mut accepted.client;
 
         if !self.allows_plaintext(accepted.destination.port()) {
             let read = self.pending_hellos.unless_evicted(timeout(HANDSHAKE_TIMEOUT, client.read_opening())).await;
-            return read
-                .ok_or_else(|| io::Error::other("too many clients have not sent a ClientHello"))?
-                .ok()
-                .transpose();
+            let read = read.ok_or_else(|| io::Error::other("too many clients have not sent a ClientHello"))?;
+            return read.ok().transpose().map(Ok);
         }
 
         if let Ok(opening) = timeout(SILENCE_MAX, client.read_opening()).await {
-            return opening.map(Some);
+            return Ok(Ok(Some(opening?)));
         }
         if client.has_data() {
-            return timeout(PARTIAL_HELLO_TIMEOUT, client.read_opening())
-                .await
-                .unwrap_or(Ok(Opening::Plaintext))
-                .map(Some);
+            let opening = timeout(PARTIAL_HELLO_TIMEOUT, client.read_opening()).await;
+            return Ok(Ok(Some(opening.unwrap_or(Ok(Opening::Plaintext))?)));
         }
 
         // The side that sends first decides.
-        let application = accepted.application.insert(Inspected::new(self.connect(accepted.destination).await?));
-        tokio::select! {
+        let application = match self.connect(accepted.destination).await {
+            Ok(application) => accepted.application.insert(Inspected::new(application)),
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let opening = tokio::select! {
             biased;
-            opening = client.read_opening() => opening.map(Some),
-            greeting = application.wait_for_data() => greeting.map(|()| None),
-            () = sleep(HANDSHAKE_TIMEOUT) => Ok(None),
-        }
+            opening = client.read_opening() => Some(opening?),
+            greeting = application.wait_for_data() => greeting.map(|()| None)?,
+            () = sleep(HANDSHAKE_TIMEOUT) => None,
+        };
+        Ok(Ok(opening))
     }
 
     /// One closed port says nothing about the others, so a failure does not affect the proxy's health.
-    async fn connect(&self, destination: SocketAddr) -> io::Result<BoxedRelayStream> {
+    async fn connect(&self, destination: SocketAddr) -> Result<BoxedRelayStream, Refusal> {
         let connected = timeout(APPLICATION_TIMEOUT, self.interception.network.connect(destination)).await;
 
-        connected.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(|error| {
-            self.interception.clients.metrics.count(Direction::In, "", Outcome::Unavailable);
+        connected.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| {
             if let Some(suppressed) = self.log_limiter.admit("application") {
                 log::info!(%destination, %error, suppressed, "cannot connect to the application; it has not opened this port, or only on loopback");
             }
+            Refusal::ApplicationDown(error)
         })
     }
 
@@ -155,30 +149,29 @@ impl InterceptedInbound {
         &self,
         opened: Option<Inspected>,
         destination: SocketAddr,
-    ) -> io::Result<BoxedRelayStream> {
+    ) -> Result<BoxedRelayStream, Refusal> {
         match opened {
             Some(application) => Ok(Box::new(application)),
             None => self.connect(destination).await,
         }
     }
 
-    async fn serve_mtls(&self, Accepted { client, source, destination, application }: Accepted) -> io::Result<()> {
-        let Interception { clients, report, http_ports, .. } = &*self.interception;
+    async fn serve_mtls(&self, accepted: Accepted, mut record: ConnectionRecord<'_>) -> io::Result<()> {
+        let Accepted { client, source, destination, application } = accepted;
+        let Interception { clients, http_ports, .. } = &*self.interception;
         let port = destination.port();
         let http = http_ports.get(&port);
 
-        let handshake = Box::pin(clients.agent.mesh().accept_transparent(Box::new(client))).await;
-        let (mut client, peer) = handshake.inspect_err(|error| {
-            clients.count_failed_handshake(error);
-            if let Some(suppressed) = self.log_limiter.admit("handshake") {
-                log::info!(%source, port, %error, suppressed, "the mTLS handshake with a client failed");
+        let (mut client, peer) = match Box::pin(clients.agent.mesh().accept_transparent(Box::new(client))).await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                if let Some(suppressed) = self.log_limiter.admit("handshake") {
+                    log::info!(%source, port, %error, suppressed, "the mTLS handshake with a client failed");
+                }
+                return record.reset(Refusal::Handshake(error));
             }
-        })?;
-
-        // A denied client is reported too, so that `carrack mtls status` names it.
-        let name = peer.id.to_string();
-        let reported_client = service_of(&peer, &report.trust_domain).map(PortClient::Mtls);
-        reported_client.iter().for_each(|reported| report.add(port, http.is_some(), reported.clone()));
+        };
+        record.identify_client(&peer);
 
         let target = Destination {
             service: clients.service.clone(),
@@ -188,17 +181,24 @@ impl InterceptedInbound {
         };
         let registration = clients.connections.register(peer, target);
 
-        let program = match Box::pin(self.admit(&registration.open, &name, application, destination)).await {
+        let program = match Box::pin(self.admit(&registration.open, record.name(), application, destination)).await {
             Ok(program) => program,
-            Err(refusal) => return Box::pin(refuse(client, refusal)).await,
+            Err(refusal) => {
+                record.refused(&refusal);
+                let is_denied = matches!(refusal, Refusal::Denied(_));
+                return Box::pin(refuse(client, if is_denied { Admission::Denied } else { Admission::Unavailable }))
+                    .await;
+            }
         };
+
+        let _established = record.established();
         client.write_u8(Admission::Accepted as u8).await?;
         client.flush().await?;
 
         tokio::select! {
             biased;
-            result = clients.serve(client, program, &registration.open, &name, http) => result,
-            never = self.report_periodically(port, reported_client, OPEN_MTLS_INTERVAL) => never,
+            result = clients.serve(client, program, &registration.open, &record, http) => result,
+            never = record.report_while_open() => never,
         }
     }
 
@@ -208,59 +208,51 @@ impl InterceptedInbound {
         name: &str,
         opened: Option<Inspected>,
         destination: SocketAddr,
-    ) -> Result<BoxedRelayStream, Admission> {
+    ) -> Result<BoxedRelayStream, Refusal> {
         let clients = &self.interception.clients;
-        let traffic = clients.metrics.traffic.verified_peer(Role::Destination, &open.peer);
-        let port = Some(destination.port());
-
         if !clients.health.authorization.is_up().await {
-            traffic.refuse(Cause::Undecided, "the pod's agent does not respond", port);
-            clients.metrics.count(Direction::In, name, Outcome::Undecided);
-            return Err(Admission::Unavailable);
+            return Err(Refusal::Undecided("the pod's agent does not respond".into()));
         }
 
-        match clients.authorize(open, name).await {
-            Outcome::Allowed => self.reuse_or_connect(opened, destination).await.map_err(|error| {
-                traffic.refuse(Cause::ApplicationDown, &error.to_string(), port);
-                Admission::Unavailable
-            }),
-            Outcome::Denied => Err(Admission::Denied),
-            _ => Err(Admission::Unavailable),
-        }
+        clients.authorize(open, name).await?;
+        self.reuse_or_connect(opened, destination).await
     }
 
-    async fn serve_plaintext(&self, accepted: Accepted, opening: Option<Opening>) -> io::Result<()> {
+    async fn serve_plaintext(
+        &self,
+        accepted: Accepted,
+        opening: Option<Opening>,
+        mut record: ConnectionRecord<'_>,
+    ) -> io::Result<()> {
         let Accepted { mut client, source, destination, application } = accepted;
-        let Interception { clients, report, http_ports, mesh, .. } = &*self.interception;
         let port = destination.port();
-        let http = http_ports.get(&port);
 
         // A load balancer's TCP check sends nothing, and succeeds in either mode.
         let is_check = opening == Some(Opening::Empty);
-        let traffic = clients.metrics.traffic.peer(Role::Destination, Peer::Plaintext);
-        let mut policies = mesh.policies();
+        if is_check {
+            record.identify_tcp_check();
+        } else {
+            record.identify_plaintext_client(source);
+        }
+
+        let mut policies = self.interception.mesh.policies();
         if !self.allows_plaintext(port) {
             if is_check {
                 return client.shutdown().await;
             }
-
-            report.add(port, http.is_some(), PortClient::NewPlaintext(source));
-            self.record_denial(source, port, Outcome::Denied);
-            traffic.refuse(Cause::Denied, &format!("{source} used plaintext, and the namespace is strict"), Some(port));
-            return Ok(());
+            self.log_denial(source, port);
+            return record.reset(Refusal::Plaintext(source));
         }
 
-        let program = Box::pin(self.reuse_or_connect(application, destination)).await.inspect_err(|error| {
-            if !is_check {
-                traffic.refuse(Cause::ApplicationDown, &error.to_string(), Some(port));
-            }
-        })?;
-        let program = Metered::new(program, clients.metrics.bytes(Direction::In, PLAINTEXT_PEER));
-        let _open = clients.metrics.track_open(Direction::In, PLAINTEXT_PEER);
+        let program = match Box::pin(self.reuse_or_connect(application, destination)).await {
+            Ok(program) => program,
+            Err(refusal) => return record.reset(refusal),
+        };
+        let (program, _open) = record.meter(program);
 
         // A proxy whose ClientHello is late connects again, and must not be recorded as a plaintext client.
         let confirmation = opening.is_none().then(|| client.refuse_late_hello());
-        let mut record = pin!(async {
+        let mut report = pin!(async {
             let is_late_proxy = match confirmation {
                 Some(confirmation) => matches!(timeout(HANDSHAKE_TIMEOUT, confirmation).await, Ok(Err(_))),
                 None => false,
@@ -269,45 +261,29 @@ impl InterceptedInbound {
                 return pending().await;
             }
 
-            let _counted = traffic.open(None);
-            traffic.succeed();
-
-            clients.metrics.count(Direction::In, PLAINTEXT_PEER, Outcome::Allowed);
-            report.add(port, http.is_some(), PortClient::NewPlaintext(source));
-            self.report_periodically(port, Some(PortClient::OpenPlaintext(source)), OPEN_PLAINTEXT_INTERVAL).await
+            let _established = record.established();
+            record.report_while_open().await
         });
 
         let result = tokio::select! {
             biased;
             () = async { while self.allows_plaintext(port) && policies.changed().await.is_ok() {} } => {
-                self.record_denial(source, port, Outcome::Ended);
+                self.log_denial(source, port);
+                record.ended();
                 Ok(())
             }
-            never = &mut record => never,
-            ending = forward(Box::new(client), program, None, http) => ending.map(drop),
+            never = &mut report => never,
+            ending = forward(Box::new(client), program, None, self.interception.http_ports.get(&port)) => ending.map(drop),
         };
 
         // The client's first bytes and the end of the connection can arrive together.
-        let _ = futures::poll!(record);
+        let _ = futures::poll!(report);
         result
     }
 
-    fn record_denial(&self, source: IpAddr, port: u16, outcome: Outcome) {
-        self.interception.clients.metrics.count(Direction::In, PLAINTEXT_PEER, outcome);
-
+    fn log_denial(&self, source: IpAddr, port: u16) {
         if let Some(suppressed) = self.log_limiter.admit("plaintext") {
             log::info!(%source, port, suppressed, "resetting a plaintext connection, because the namespace is strict; `carrack mtls status` shows how to allow it");
-        }
-    }
-
-    /// Reports an open connection until the future is dropped.
-    async fn report_periodically<T>(&self, port: u16, client: Option<PortClient>, interval: Duration) -> T {
-        let Interception { report, http_ports, .. } = &*self.interception;
-        let Some(client) = client else { return pending().await };
-
-        loop {
-            sleep(interval).await;
-            report.add(port, http_ports.contains_key(&port), client.clone());
         }
     }
 }

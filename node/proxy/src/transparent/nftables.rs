@@ -49,25 +49,25 @@ const RTN_LOCAL: u32 = 2;
 /// Runs before the default priority of destination NAT, -100, which iptables uses.
 const CHAIN_PRIORITY: i32 = -110;
 
-pub struct Chain {
+pub(super) struct Chain {
     pub name: &'static str,
     pub hook: Hook,
     pub rules: Vec<Rule>,
 }
 
 #[derive(Clone, Copy)]
-pub enum Hook {
+pub(super) enum Hook {
     Prerouting = 0,
     Output = 3,
 }
 
 /// A rule for the TCP connections that meet all of its conditions.
-pub struct Rule {
+pub(super) struct Rule {
     pub conditions: Vec<Condition>,
     pub action: Action,
 }
 
-pub enum Condition {
+pub(super) enum Condition {
     DestinationPort(u16),
     DestinationIn(IpNet),
     /// The destination is an address of this network namespace.
@@ -76,7 +76,7 @@ pub enum Condition {
     Group(u32),
 }
 
-pub enum Action {
+pub(super) enum Action {
     /// Leaves the connection unchanged.
     Return,
     /// Sends the connection to this local port.
@@ -84,7 +84,7 @@ pub enum Action {
 }
 
 /// Replaces a table for IPv4 and IPv6 in one transaction.
-pub fn replace_table(name: &str, chains: &[Chain]) -> io::Result<()> {
+pub(super) fn replace_table(name: &str, chains: &[Chain]) -> io::Result<()> {
     if cfg!(not(target_os = "linux")) {
         return Err(io::ErrorKind::Unsupported.into());
     }

@@ -7,14 +7,15 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use carrack_base::{
-    network::relay::{BoxedRelayStream, RelayStream, TransportState},
-    tls::{client_hello::ClientHelloParser, mesh::TRANSPARENT_PROTOCOL},
-};
 use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf},
     sync::oneshot,
+};
+
+use crate::{
+    network::{BoxedRelayStream, RelayStream, TransportState},
+    tls::{client_hello::ClientHelloParser, mesh::TRANSPARENT_PROTOCOL},
 };
 
 /// A proxy sends its ClientHello in one record: a handshake record of TLS 1.0, its length, and the message's type.
@@ -169,10 +170,8 @@ impl AsyncWrite for Inspected {
 
 #[cfg(test)]
 mod tests {
-    use carrack_base::tls::{
-        clock::TlsClock,
-        mesh::{ExpectedPeer, MeshTls},
-    };
+    use crate::tls::mesh::{ExpectedPeer, MeshTls};
+    use carrack_base::tls::clock::TlsClock;
     use carrack_ports::{BoxedStream, WallClock};
     use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 

@@ -8,13 +8,7 @@ use carrack_authority::{
     spiffe::{Name, SpiffeId},
     transparent::{RULE_TEST_PORT, policy::MeshMode},
 };
-use carrack_base::{
-    live_traffic::{Cause, Peer, Role},
-    log,
-    log_limiter::LogLimiter,
-    network::relay::{BoxedRelayStream, RelayListener},
-    tls::mesh::{ExpectedPeer, MeshPeer},
-};
+use carrack_base::{live_traffic::Peer, log, log_limiter::LogLimiter};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::Semaphore,
@@ -22,18 +16,17 @@ use tokio::{
 };
 
 use super::{
-    Admission, Interception, PLAINTEXT_PEER,
-    report::service_of,
+    Admission, Interception,
     routes::{Route, Routes},
     startup::RULE_TEST_RESPONSE,
 };
 use crate::{
     accept::{ConnectionTracker, serve_connections},
-    endpoints::failure_cause,
     gateway::CONNECTIONS_MAX,
-    metered::Metered,
-    metrics::{Direction, Outcome},
+    network::{BoxedRelayStream, RelayListener},
+    record::{ConnectionRecord, Refusal},
     relay::Relay,
+    tls::mesh::{ExpectedPeer, MeshPeer},
     upstream::relay_to_service,
 };
 
@@ -48,7 +41,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The reason why the application's connection is reset.
 #[derive(Debug, thiserror::Error)]
-enum ConnectError {
+pub(crate) enum ConnectError {
     #[error("the servers have not resolved the address, and a strict pod does not guess; check `carrack status`")]
     Unresolved,
     #[error("cannot connect: {0}")]
@@ -59,6 +52,27 @@ enum ConnectError {
     Denied(Name),
     #[error("the destination's application does not accept connections on this port, or its agent is down")]
     Unavailable(Name),
+}
+
+impl ConnectError {
+    /// Returns the destination's service, if it has completed the handshake.
+    fn service(&self) -> Option<&Name> {
+        match self {
+            Self::Denied(service) | Self::Unavailable(service) => Some(service),
+            Self::Unresolved | Self::Unreachable(_) | Self::Handshake(_) => None,
+        }
+    }
+
+    /// Each kind has its own limit in the log.
+    fn kind(&self) -> &'static str {
+        match self {
+            Self::Unresolved => "unresolved",
+            Self::Unreachable(_) => "unreachable",
+            Self::Handshake(_) => "handshake",
+            Self::Denied(_) => "denied",
+            Self::Unavailable(_) => "unavailable",
+        }
+    }
 }
 
 enum Connection {
@@ -92,7 +106,7 @@ impl InterceptedOutbound {
 
     async fn serve(&self, mut program: BoxedRelayStream) -> io::Result<()> {
         let clients = &self.interception.clients;
-        let metrics = &clients.metrics;
+        let mut record = ConnectionRecord::outbound(&clients.metrics);
         let destination = program.original_destination()?;
 
         // A connection to the listener's own address would loop.
@@ -105,86 +119,57 @@ impl InterceptedOutbound {
         }
 
         // The boxed step is large, and would otherwise occupy memory for as long as the connection is open.
-        let started_at = Instant::now();
-        match Box::pin(self.connect(destination)).await {
+        match Box::pin(self.connect(destination, &record)).await {
             Ok(Connection::Mtls(server, service, peer)) => {
-                metrics.count(Direction::Out, service.as_str(), Outcome::Allowed);
-                relay_to_service(
-                    &clients.agent,
-                    metrics,
-                    service.as_str(),
-                    program,
-                    server,
-                    &peer,
-                    started_at.elapsed(),
-                )
-                .await;
+                record.identify_server(service.as_str(), Peer::from_id(peer.id.clone()));
+                relay_to_service(&clients.agent, &record, program, server, &peer).await;
             }
             Ok(Connection::Plaintext(mut server)) => {
-                metrics.count(Direction::Out, PLAINTEXT_PEER, Outcome::Allowed);
-                let _open = metrics.track_open(Direction::Out, PLAINTEXT_PEER);
-
-                let traffic = metrics.traffic.peer(Role::Source, Peer::Plaintext);
-                let _counted = traffic.open(Some(started_at.elapsed()));
-                traffic.succeed();
-
-                let mut program = Metered::new(program, metrics.bytes(Direction::Out, PLAINTEXT_PEER));
+                record.identify_plaintext();
+                let _established = record.established();
+                let (mut program, _open) = record.meter(program);
                 Relay::new(&mut program, &mut *server).run().await?;
             }
             Err(error) => {
-                self.record_failure(destination, &error);
-                self.count_live_failure(destination, &error).await;
+                let service = error.service();
+                if let Some(suppressed) = self.log_limiter.admit(error.kind()) {
+                    let service = service.map(Name::as_str);
+                    log::warn!(%destination, service, %error, suppressed, "resetting a connection of the application");
+                }
+
+                record
+                    .identify_server(service.map_or("", Name::as_str), self.intended_peer(destination, service).await);
+                record.refused(&Refusal::Intercepted(destination, error));
             }
         }
         Ok(())
     }
 
-    async fn count_live_failure(&self, destination: SocketAddr, error: &ConnectError) {
-        let (cause, service) = match error {
-            ConnectError::Unresolved => (Cause::NoInstance, None),
-            ConnectError::Unreachable(_) => (Cause::Unreachable, None),
-            ConnectError::Handshake(error) => (failure_cause(error), None),
-            ConnectError::Denied(service) => (Cause::Denied, Some(service.clone())),
-            ConnectError::Unavailable(service) => (Cause::ApplicationDown, Some(service.clone())),
-        };
-
-        let clients = &self.interception.clients;
-        let own = clients.agent.identity().await;
+    /// Returns the peer that a failed connection was meant for. `service` is the one that has refused it.
+    async fn intended_peer(&self, destination: SocketAddr, service: Option<&Name>) -> Peer {
+        let own = self.interception.clients.agent.identity().await;
         let to_peer =
             |service| Peer::from(&SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service));
 
         // Without a handshake, only an address with a single identity names the peer.
-        let peer = match (service, self.routes.current(destination)) {
-            (Some(service), _) => to_peer(service),
+        match (service, self.routes.current(destination)) {
+            (Some(service), _) => to_peer(service.clone()),
             (None, Some(Route::Plaintext)) => Peer::Plaintext,
             (None, Some(Route::Mtls(services))) if services.len() == 1 => {
                 services.first().cloned().map_or(Peer::Unidentified, to_peer)
             }
             (None, _) => Peer::Unidentified,
-        };
-        clients.metrics.traffic.peer(Role::Source, peer).refuse(cause, &format!("{destination}: {error}"), None);
-    }
-
-    fn record_failure(&self, destination: SocketAddr, error: &ConnectError) {
-        let (kind, peer, outcome) = match error {
-            ConnectError::Unresolved => ("unresolved", "", Outcome::Unresolved),
-            ConnectError::Unreachable(_) => ("unreachable", "", Outcome::Unavailable),
-            ConnectError::Handshake(_) => ("handshake", "", Outcome::Refused),
-            ConnectError::Denied(service) => ("denied", service.as_str(), Outcome::Denied),
-            ConnectError::Unavailable(service) => ("unavailable", service.as_str(), Outcome::Unavailable),
-        };
-        self.interception.clients.metrics.count(Direction::Out, peer, outcome);
-
-        if let Some(suppressed) = self.log_limiter.admit(kind) {
-            let service = Some(peer).filter(|peer| !peer.is_empty());
-            log::warn!(%destination, service, %error, suppressed, "resetting a connection of the application");
         }
     }
 
     /// Only the data from the agent leads to plaintext. A failed handshake never does.
-    async fn connect(&self, destination: SocketAddr) -> Result<Connection, ConnectError> {
+    async fn connect(
+        &self,
+        destination: SocketAddr,
+        record: &ConnectionRecord<'_>,
+    ) -> Result<Connection, ConnectError> {
         let deadline = Instant::now() + RETRY_PERIOD;
-        let mut route = self.first_route(destination, deadline).await?;
+        let mut route = self.first_route(destination, deadline, record).await?;
         let mut backoff = HANDSHAKE_RETRY;
         let mut other_pods = if self.routes.is_cluster_ip(destination.ip()) { OTHER_PODS_MAX } else { 0 };
 
@@ -211,13 +196,18 @@ impl InterceptedOutbound {
         self.open(destination).await.map(Connection::Plaintext)
     }
 
-    async fn first_route(&self, destination: SocketAddr, deadline: Instant) -> Result<Route, ConnectError> {
+    async fn first_route(
+        &self,
+        destination: SocketAddr,
+        deadline: Instant,
+        record: &ConnectionRecord<'_>,
+    ) -> Result<Route, ConnectError> {
         if let Some(route) = self.routes.resolve(destination).await {
             return Ok(route);
         }
 
         if self.interception.mesh.policy().is_some_and(|versioned| versioned.policy.mode == MeshMode::Permissive) {
-            self.interception.clients.metrics.count(Direction::Out, PLAINTEXT_PEER, Outcome::Unresolved);
+            record.unresolved_plaintext();
             if let Some(suppressed) = self.log_limiter.admit("unresolved in permissive mode") {
                 log::warn!(%destination, suppressed, "using plaintext in permissive mode, because the servers have not resolved the address");
             }
@@ -248,7 +238,10 @@ impl InterceptedOutbound {
         let stream = self.open(destination).await?;
         let (mut server, peer) =
             agent.mesh().connect_transparent(stream, expected).await.map_err(ConnectError::Handshake)?;
-        let service = service_of(&peer, &own.trust_domain)
+        let service = self
+            .interception
+            .report
+            .service_of(&peer)
             .ok_or_else(|| ConnectError::Handshake(io::Error::other("the server is not a service")))?;
 
         // In TLS 1.3, a server's rejection of the client's certificate arrives only here.

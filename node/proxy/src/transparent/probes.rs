@@ -20,7 +20,6 @@ use carrack_base::{
     grpc_probe::{self, GrpcProbeError},
     http_probe::{HttpProbe, HttpProbeClient, HttpProbeError},
     log,
-    network::relay::RelayNetwork,
 };
 use carrack_ports::error_chain::format_chain;
 use futures::{
@@ -31,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::TransparentOptions;
-use crate::application::close;
+use crate::{application::close, network::RelayNetwork};
 
 /// The kubelet's limit.
 const REQUESTS_MAX: usize = 10;

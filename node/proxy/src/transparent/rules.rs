@@ -6,7 +6,8 @@ use carrack_authority::transparent::{
     AGENT_METRICS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_METRICS_PORT, RULE_TEST_PORT, SIDECAR_GROUP,
     pod::{Exclusions, IpNet},
 };
-use carrack_base::network::nftables::{
+
+use crate::transparent::nftables::{
     self, Action, Chain,
     Condition::{DestinationIn, DestinationPort, Group, LocalDestination},
     Hook, Rule,

@@ -7,14 +7,7 @@ use carrack_authority::{
     catalog::{EndpointSelector, InstanceFilter},
     spiffe::{Name, SpiffeId},
 };
-use carrack_base::{
-    live_traffic::Peer,
-    network::relay::{BoxedRelayStream, RelayNetwork},
-    tls::{
-        mesh::{MeshDialer, MeshPeer},
-        server_name::SniName,
-    },
-};
+use carrack_base::live_traffic::Peer;
 use carrack_proto::traffic;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
@@ -25,6 +18,11 @@ use crate::{
     agent::{ProxyIdentity, SharedAgent},
     discovery::Subscriptions,
     endpoints::{Endpoints, Selection},
+    network::{BoxedRelayStream, RelayNetwork},
+    tls::{
+        mesh::{MeshDialer, MeshPeer},
+        server_name::SniName,
+    },
 };
 
 /// An mTLS connection to a verified upstream.

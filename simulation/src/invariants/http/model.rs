@@ -17,6 +17,7 @@ pub(crate) struct HttpModel {
     pub(crate) is_calm: bool,
     pub(crate) is_stopping: bool,
     pub(crate) observed: ObservedRequests,
+    pub(crate) connections: ObservedConnections,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,6 +28,22 @@ pub(crate) struct ObservedRequests {
     pub(crate) denied: u64,
     /// The requests for which a client has received no response.
     pub(crate) lost: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ObservedConnections {
+    /// The connections that the clients have opened to their proxy.
+    pub(crate) opened: u64,
+    /// Those on which a client has received a response.
+    pub(crate) answered: u64,
+}
+
+/// Adds up the series of a metric that have all of `labels`.
+pub(crate) fn sum(metrics: &str, name: &str, labels: &[(&str, &str)]) -> u64 {
+    let has_labels = |line: &str| labels.iter().all(|(label, value)| line.contains(&format!("{label}=\"{value}\"")));
+    let series = metrics.lines().filter(|line| line.starts_with(name) && has_labels(line));
+
+    series.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum()
 }
 
 /// Returns the oldest version that the proxies may use. A restarted agent can reach a lagging server, so it may send any.

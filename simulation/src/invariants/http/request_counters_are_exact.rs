@@ -1,7 +1,7 @@
 //! Invariant: the proxies' request counters equal the requests that the clients and applications have observed. Only a
 //! request that got no response may be counted without being observed.
 
-use super::model::ObservedRequests;
+use super::model::{ObservedRequests, sum};
 use crate::world::shared::RunContext;
 
 const NAME: &str = "request_counters_are_exact";
@@ -9,7 +9,7 @@ const NAME: &str = "request_counters_are_exact";
 /// Checks the concatenated metrics of all proxies, once no request is open.
 pub(crate) fn check(shared: &RunContext, observed: ObservedRequests, metrics: &str) {
     for (outcome, seen) in [("allowed", observed.forwarded), ("denied", observed.denied)] {
-        let counted = sum(metrics, outcome);
+        let counted = sum(metrics, "carrack_proxy_requests_total", &[("outcome", outcome)]);
 
         if !(seen..=seen + observed.lost).contains(&counted) {
             shared.violate(
@@ -18,14 +18,6 @@ pub(crate) fn check(shared: &RunContext, observed: ObservedRequests, metrics: &s
             );
         }
     }
-}
-
-fn sum(metrics: &str, outcome: &str) -> u64 {
-    let label = format!("outcome=\"{outcome}\"");
-    let series =
-        metrics.lines().filter(|line| line.starts_with("carrack_proxy_requests_total") && line.contains(&label));
-
-    series.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum()
 }
 
 #[cfg(test)]
