@@ -3,6 +3,7 @@
 
 pub mod acl;
 pub mod acme;
+pub mod dropped_traffic;
 pub mod import;
 pub mod intention;
 pub mod login;

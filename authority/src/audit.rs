@@ -230,6 +230,7 @@ impl Command {
             | Self::DescribeCaConfig { .. }
             | Self::ConfirmJwtKey { .. }
             | Self::NotePortFlows(_)
+            | Self::NoteDroppedTraffic(_)
             | Self::OrderDatacenters(_)
             | Self::NoteFlows(_)
             | Self::UpdateInstances(_)

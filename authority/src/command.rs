@@ -18,6 +18,7 @@ use crate::{
             AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey,
         },
         acme::AcmeCommand,
+        dropped_traffic::TrafficScope,
         import::ImportStep,
         intention::{Intention, Party},
         login::{AuthMethod, BindingRule, LoginGrant, NewLogin, PodBundle},
@@ -687,4 +688,6 @@ pub enum Command {
     /// Sets feature level 7, although a server does not support it or a switchover has frozen the writes. A server with
     /// an older release exits instead of applying this command.
     ForceFeatureLevel,
+    /// Records that a limit has dropped observed traffic.
+    NoteDroppedTraffic(Vec<TrafficScope>),
 }

@@ -24,6 +24,8 @@ use crate::{id::FeatureLevel, state::StateRecord};
 const SEVENTH: FeatureLevel = FeatureLevel(7);
 /// A majority of the servers can raise the level of old data without the others.
 pub const FORCED_LEVEL: FeatureLevel = SEVENTH;
+/// The datacenter records the namespaces whose observed traffic a limit has dropped.
+pub const DROPPED_TRAFFIC: FeatureLevel = SEVENTH;
 
 impl FeatureLevel {
     /// The level of the previous release. This build serves no datacenter and no peer below it.
@@ -34,7 +36,11 @@ impl FeatureLevel {
 
 /// The variants that were added after [`FeatureLevel::OLDEST`] to `Command`, `StateRecord` and any other enum that is
 /// stored or sent. A repository check reports a variant that is missing here.
-const NEW_VARIANTS: VariantLevels = &[("Command", "ForceFeatureLevel", FORCED_LEVEL)];
+const NEW_VARIANTS: VariantLevels = &[
+    ("Command", "ForceFeatureLevel", FORCED_LEVEL),
+    ("Command", "NoteDroppedTraffic", DROPPED_TRAFFIC),
+    ("StateRecord", "DroppedTraffic", DROPPED_TRAFFIC),
+];
 
 /// A table of the feature level that introduced each enum variant: (enum name, variant name, feature level).
 pub(crate) type VariantLevels = &'static [(&'static str, &'static str, FeatureLevel)];

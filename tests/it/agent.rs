@@ -13,3 +13,4 @@ mod responses;
 mod serving;
 mod socket;
 mod socket_workloads;
+mod traffic_reports;

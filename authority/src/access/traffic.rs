@@ -124,16 +124,18 @@ impl Flows {
         self.put(flow);
     }
 
-    /// Evicts the oldest pairs until the table is within its limit.
-    pub(crate) fn evict_excess(&mut self) {
-        while self.by_pair.len() > FLOWS_MAX && self.evict_oldest(None) {}
+    /// Evicts the oldest pairs until the table is within its limit. Returns their destinations.
+    pub(crate) fn evict_excess(&mut self) -> Vec<Name> {
+        let excess = self.by_pair.len().saturating_sub(FLOWS_MAX);
+        (0..excess).map_while(|_| self.evict_oldest(None)).collect()
     }
 
-    /// If the table is over its limit, evicts the oldest pairs of the namespaces that are above their share.
-    pub(crate) fn evict_above_shares(&mut self) {
+    /// If the table is over its limit, evicts the oldest pairs of the namespaces that are above their share. Returns
+    /// their destinations.
+    pub(crate) fn evict_above_shares(&mut self) -> Vec<Name> {
         let excess = self.by_pair.len().saturating_sub(FLOWS_MAX);
         if excess == 0 {
-            return;
+            return Vec::new();
         }
 
         let mut counts = BTreeMap::<&str, usize>::new();
@@ -158,6 +160,7 @@ impl Flows {
         }
 
         self.remove_all(&evicted);
+        evicted.into_iter().map(|(_, (destination, _))| destination).collect()
     }
 
     fn remove_all(&mut self, entries: &[(Timestamp, Pair)]) {
@@ -170,7 +173,7 @@ impl Flows {
     /// Removes the flows that were last seen before `before`. Returns whether there were any.
     pub(crate) fn expire(&mut self, before: Timestamp) -> bool {
         let mut has_expired = false;
-        while self.evict_oldest(Some(before)) {
+        while self.evict_oldest(Some(before)).is_some() {
             has_expired = true;
         }
         has_expired
@@ -185,11 +188,12 @@ impl Flows {
         !found.is_empty()
     }
 
-    fn evict_oldest(&mut self, before: Option<Timestamp>) -> bool {
+    /// Returns the destination of the evicted pair.
+    fn evict_oldest(&mut self, before: Option<Timestamp>) -> Option<Name> {
         let oldest = self.by_time.get_min().filter(|(at, _)| before.is_none_or(|before| *at < before)).cloned();
-        let Some((at, pair)) = oldest else { return false };
+        let (at, pair) = oldest?;
 
         self.by_pair.remove(&pair);
-        self.by_time.remove(&(at, pair)).is_some()
+        self.by_time.remove(&(at, pair)).map(|(_, (destination, _))| destination)
     }
 }

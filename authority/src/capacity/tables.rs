@@ -17,6 +17,7 @@ use crate::{
             ACCOUNTS_MAX, ACCOUNTS_PER_CREDENTIAL_MAX, ACME_REVOCATIONS_MAX, CREDENTIALS_MAX, ORDER_BYTES_MAX,
             ORDER_BYTES_PER_CREDENTIAL_MAX, REVOCATIONS_PER_CREDENTIAL_MAX, Resource,
         },
+        dropped_traffic::DROPS_MAX,
         import::IMPORTED_MAX,
         intention::bounds::INTENTIONS_MAX,
         login::{LOGINS_PER_METHOD_MAX, LOGINS_PER_SUBJECT_RESERVED, METHODS_MAX, RULES_MAX},
@@ -252,6 +253,14 @@ pub const TABLES: &[TableLimit] = &[
         shares: &[(PORT_EDGES_MAX, "in total; the Kubernetes namespace with the most loses its oldest")],
         when_full: Evicts,
         count: |state| state.access().port_flows().count(),
+    },
+    TableLimit {
+        name: "dropped_traffic",
+        records: "namespaces whose observed traffic a limit has dropped",
+        limit: DROPS_MAX,
+        shares: &[(1, "per namespace")],
+        when_full: Evicts,
+        count: |state| state.access().dropped_traffic().count(),
     },
     TableLimit {
         name: "acme_credentials",

@@ -208,6 +208,7 @@ impl Command {
             | Self::DeleteQuery { .. }
             | Self::Person(_)
             | Self::NotePortFlows(_)
+            | Self::NoteDroppedTraffic(_)
             | Self::PutExtendedQuery(_)
             | Self::ChangeAgentSettings(_)
             | Self::NoteFlows(_) => true,

@@ -39,6 +39,7 @@ use imbl::OrdMap;
 use crate::{
     access::{
         acl::{AccessorId, Acl, Token},
+        dropped_traffic::DroppedTraffic,
         import::{ImportKey, ImportStatus, Migration},
         intention::{Intentions, Party},
         login::Logins,
@@ -59,6 +60,7 @@ pub struct AccessState {
     source_orders: OrdMap<Party, Arc<[Party]>>,
     flows: Flows,
     port_flows: PortFlows,
+    dropped_traffic: DroppedTraffic,
     migration: Option<Arc<Migration>>,
     imported: OrdMap<ImportKey, ImportStatus>,
 }

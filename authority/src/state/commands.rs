@@ -298,7 +298,8 @@ impl State {
             Command::DeleteFederatedBundle { trust_domain } => {
                 self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)
             }
-            Command::NotePortFlows(observations) => self.access.record_port_flows(change, observations),
+            Command::NotePortFlows(observations) => self.access.record_port_flows(change, &self.cluster, observations),
+            Command::NoteDroppedTraffic(scopes) => self.access.record_dropped_traffic(change, scopes),
             Command::NoteFlows(observations) => self.access.record_flows(change, &self.cluster, observations),
             Command::AnnounceRefreshHint { host, refresh_hint } => {
                 self.roots.announce_refresh_hint(change, &self.cluster, &self.federation, proposer, host, *refresh_hint)

@@ -23,6 +23,7 @@ use crate::{
             secrets::TokenSecretKey,
         },
         acme::AcmeRecord,
+        dropped_traffic::TrafficScope,
         import::{ImportKey, ImportStatus, Migration},
         intention::{Intention, Party},
         login::{AuthMethod, BindingRule, Login},
@@ -312,6 +313,8 @@ pub enum StateRecord {
     ExtendedQuery(Arc<PreparedQuery>),
     DatacenterOrder(Arc<[Name]>),
     AgentSettings(Arc<AgentSettings>),
+    /// The time at which a limit last dropped traffic.
+    DroppedTraffic(TrafficScope, Timestamp),
 }
 
 impl StateRecord {

@@ -103,13 +103,14 @@ impl PortFlows {
         self.0.insert(flow.observation.edge.clone(), flow)
     }
 
-    /// Removes the edges that were last seen before `cutoff`, and then those beyond the limit.
-    pub(crate) fn trim(&mut self, cutoff: Timestamp) {
+    /// Removes the edges that were last seen before `cutoff`, and then those beyond the limit. Returns the namespaces
+    /// of the latter.
+    pub(crate) fn trim(&mut self, cutoff: Timestamp) -> Vec<String> {
         for flow in self.clone().all().filter(|flow| flow.last_at < cutoff) {
             self.0.remove(&flow.observation.edge);
         }
         if self.count() <= PORT_EDGES_MAX {
-            return;
+            return Vec::new();
         }
 
         let before = self.clone();
@@ -121,10 +122,13 @@ impl PortFlows {
             flows.sort_by_key(|flow| std::cmp::Reverse(flow.last_at));
         }
 
+        let mut evicted = Vec::new();
         while self.count() > PORT_EDGES_MAX
             && let Some(oldest) = by_namespace.values_mut().max_by_key(|flows| flows.len()).and_then(Vec::pop)
         {
             self.0.remove(&oldest.observation.edge);
+            evicted.push(oldest.observation.edge.namespace.clone());
         }
+        evicted
     }
 }

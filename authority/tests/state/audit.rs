@@ -18,7 +18,7 @@ use crate::{logins::method, world::*};
 const BOOKKEEPING: &str = "Head RemovedMember IssuerRequest Issuance Modified ReplicationProgress Changed Forgotten \
     ServersOf HiddenToken Acknowledgement LastRotation Fence RotationProgress PendingActivation Reader Clock RolledBack \
     JoinTokenBy AdmittedBy WrittenCaConfig SourceOrder NamesOfIssuance BundleVersion Flow PortFlow RemovedBy PartnerPolling \
-    DatacenterOrder \
+    DatacenterOrder DroppedTraffic \
     BannedRootKey FormerServerRoot StagedChunk AwaitedHandback FormerPosition UnloggedRoot LoginSubject Annotations \
     Imported PodBundle CrossSignature RevokedServer ReplicatedIssuer UnforwardedRevocation Login DueLogin Tombstone \
     FormerTakeover HandbackHold MeshTrust ProxyReport ProvenNode LeafNames LeafPod Party KeyRemoval ReplacedServerCa \

@@ -186,4 +186,5 @@ command_kinds! {
     Command::OrderDatacenters(..),
     Command::ChangeAgentSettings(..),
     Command::ForceFeatureLevel,
+    Command::NoteDroppedTraffic(..),
 }

@@ -353,6 +353,16 @@ fn a_position_from_an_earlier_period_as_the_primary_deletes_no_token() {
 }
 
 #[test]
+fn a_secondary_that_has_missed_a_switchover_is_not_too_old() {
+    let (id, [_, mut dc2, dc3]) = fence_for_dc2(synchronized());
+    let promotion = promotion_with_key(&id, &dc2);
+    done(&mut dc2, promotion.into());
+
+    assert_eq!(dc2.reported_level_of(&dc3.own_datacenter().unwrap()), None);
+    assert_eq!(dc2.too_old_secondary(&name("dc3")), None);
+}
+
+#[test]
 fn a_second_handback_does_not_restore_an_ended_halt() {
     let [dc1, dc2, mut dc3] = synchronized();
     let mut dc1 = recovered(&dc1);

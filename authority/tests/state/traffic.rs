@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    access::traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_MAX, FLOWS_PER_REPORT_MAX, TrafficObservation},
+    access::{
+        dropped_traffic::{DROPS_MAX, DROPS_PER_COMMAND_MAX, TrafficScope},
+        traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_MAX, FLOWS_PER_REPORT_MAX, TrafficObservation},
+    },
     transparent::edge::{EdgeClient, PORT_EDGES_MAX, PORT_EDGES_PER_REPORT_MAX, PortEdge, PortObservation},
 };
 
@@ -28,6 +31,10 @@ pub(crate) fn plaintext(namespace: &str, port: u16) -> PortObservation {
     let client = EdgeClient::Plaintext;
     let edge = PortEdge { namespace: namespace.into(), account: "web".into(), service: name("web"), port, client };
     PortObservation { edge, address: Some([10, 0, 0, 1].into()), is_http: false }
+}
+
+fn dropped_scopes(state: &State) -> Vec<&TrafficScope> {
+    state.access().dropped_traffic().all().map(|(scope, _)| scope).collect()
 }
 
 fn state_at_latest_level() -> State {
@@ -70,6 +77,7 @@ fn flow_table_is_bounded_and_evicts_the_oldest_flows() {
     assert_eq!(state.access().flows().count(), FLOWS_MAX);
     let has_flow = |source: &str| state.access().flows().find(&name("db"), &seen(source, "db", 0, 0).source).is_some();
     assert!(!has_flow("s0-0") && has_flow("s1-511"));
+    assert_eq!(dropped_scopes(&state), [&TrafficScope::Pairs("default".into())]);
 
     let many = vec![seen("web", "db", 1, 0); FLOWS_PER_REPORT_MAX + 1];
     assert!(refused(&mut state, Command::NoteFlows(many)).contains("pairs in a traffic report"));
@@ -93,7 +101,36 @@ fn a_namespace_with_many_ports_evicts_only_its_own_edges() {
     assert_eq!(flows.count(), PORT_EDGES_MAX);
     assert!(flows.find(&plaintext("shop", 80).edge).is_some());
     assert!(flows.find(&scanned[PORT_EDGES_MAX - 1].edge).is_some());
+    assert_eq!(dropped_scopes(&state), [&TrafficScope::Edges("noisy".into())]);
 
     let records: Vec<_> = state.to_records().collect();
     assert!(State::from_records(records.clone()).unwrap().to_records().eq(records));
+}
+
+#[test]
+fn a_drop_affects_its_scope_and_period_until_an_eviction_makes_every_scope_unknown() {
+    let mut state = state_at_latest_level();
+    let shop = TrafficScope::Edges("shop".into());
+    let affects = |state: &State, since, scope: &TrafficScope| {
+        state.access().dropped_traffic().affects(since, |dropped| dropped == scope)
+    };
+
+    done(&mut state, Command::NoteDroppedTraffic(vec![shop.clone()]));
+    let start = state.now();
+    let later = start.plus(HOUR);
+
+    let restored = State::from_records(state.to_records()).unwrap();
+    assert!(affects(&restored, start, &shop));
+    assert!(!affects(&restored, later, &shop));
+    assert!(!affects(&restored, start, &TrafficScope::Pairs("shop".into())));
+
+    let others = Vec::from_iter((0..DROPS_MAX).map(|number| TrafficScope::Edges(format!("n{number}"))));
+    for scopes in others.chunks(DROPS_PER_COMMAND_MAX) {
+        propose(&mut state, later, Command::NoteDroppedTraffic(scopes.to_vec()));
+    }
+
+    assert_eq!(state.access().dropped_traffic().count(), DROPS_MAX);
+    assert!(!dropped_scopes(&state).contains(&&shop));
+    assert!(affects(&state, start, &shop));
+    assert!(refused(&mut state, Command::NoteDroppedTraffic(others)).contains("namespaces with dropped traffic"));
 }

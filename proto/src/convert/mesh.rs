@@ -34,6 +34,10 @@ pub enum PortClient {
     NewPlaintext(IpAddr),
     /// The client keeps a plaintext connection open.
     OpenPlaintext(IpAddr),
+    /// The port has had more plaintext clients than a report lists.
+    OmittedPlaintext,
+    /// The pod has had more clients than a report lists.
+    Omitted,
 }
 
 /// The clients that a transparent pod has had since its last report.
@@ -98,6 +102,8 @@ pub fn port_report_to_wire(report: &PortReport) -> mesh::PortReport {
             PortClient::DeniedRequests(service) => Client::DeniedRequests(service.to_string()),
             PortClient::NewPlaintext(address) => Client::NewPlaintext(ip_to_wire(*address)),
             PortClient::OpenPlaintext(address) => Client::OpenPlaintext(ip_to_wire(*address)),
+            PortClient::OmittedPlaintext => Client::OmittedPlaintext(true),
+            PortClient::Omitted => Client::Omitted(true),
         };
         mesh::PortUse { port: (*port).into(), is_http: *is_http, client: Some(client) }
     });
@@ -114,6 +120,8 @@ pub fn port_report_from_wire(report: mesh::PortReport) -> Result<PortReport, Mal
             Some(Client::DeniedRequests(service)) => PortClient::DeniedRequests(service_from_wire("client", &service)?),
             Some(Client::NewPlaintext(address)) => PortClient::NewPlaintext(ip_from_wire(&address)?),
             Some(Client::OpenPlaintext(address)) => PortClient::OpenPlaintext(ip_from_wire(&address)?),
+            Some(Client::OmittedPlaintext(_)) => PortClient::OmittedPlaintext,
+            Some(Client::Omitted(_)) => PortClient::Omitted,
             None => continue,
         };
         uses.push(PortUse { port: port_from_wire(port)?, is_http, client });

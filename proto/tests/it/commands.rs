@@ -606,7 +606,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_match_the_golden_bytes_of_their_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 140, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 141, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -618,7 +618,7 @@ fn entry_matches_its_golden_bytes() {
 #[test]
 fn records_match_the_golden_bytes_of_their_level() {
     check_records("records", records());
-    assert_eq!(names(&records()).len(), 118, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 119, "a new kind of record needs its golden bytes");
 }
 
 #[test]

@@ -20,6 +20,7 @@ impl AccessState {
             // These describe workloads and Consul, not the lost servers.
             flows: _,
             port_flows: _,
+            dropped_traffic: _,
             migration: _,
             imported: _,
         } = self;
@@ -38,6 +39,7 @@ impl AccessState {
             source_orders: _,
             flows: _,
             port_flows: _,
+            dropped_traffic: _,
             migration: _,
             imported: _,
         } = self;
@@ -63,6 +65,7 @@ impl AccessState {
             // Each datacenter has its own.
             flows: _,
             port_flows: _,
+            dropped_traffic: _,
             migration: _,
             imported: _,
         } = self;
@@ -80,6 +83,7 @@ impl AccessState {
             source_orders: _,
             flows: _,
             port_flows: _,
+            dropped_traffic: _,
             migration: _,
             imported: _,
         } = self;
@@ -103,8 +107,9 @@ impl AccessState {
             // whole datacenter.
             logins: Logins { methods: _, rules: _, pod_bundles: _ },
             flows: _,
-            // These belong to Kubernetes namespaces, and expire.
+            // These expire.
             port_flows: _,
+            dropped_traffic: _,
             // A later import needs these, and does not recreate the deleted tokens.
             migration: _,
             imported: _,

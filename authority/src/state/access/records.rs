@@ -24,8 +24,18 @@ use crate::{
 
 impl AccessState {
     pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
-        let Self { acl, logins, hidden_tokens, intentions, source_orders, flows, port_flows, migration, imported } =
-            self;
+        let Self {
+            acl,
+            logins,
+            hidden_tokens,
+            intentions,
+            source_orders,
+            flows,
+            port_flows,
+            dropped_traffic,
+            migration,
+            imported,
+        } = self;
 
         sections.add(Section::Policies, acl.policies().cloned().map(StateRecord::Policy));
         sections.add(Section::Roles, acl.roles().cloned().map(StateRecord::Role));
@@ -39,6 +49,10 @@ impl AccessState {
         sections.add(Section::AuthMethods, logins.methods().cloned().map(StateRecord::AuthMethod));
         sections.add(Section::BindingRules, logins.rules().cloned().map(StateRecord::BindingRule));
         sections.add(Section::PortFlows, port_flows.all().cloned().map(StateRecord::PortFlow));
+        sections.add(
+            Section::DroppedTraffic,
+            dropped_traffic.all().map(|(scope, at)| StateRecord::DroppedTraffic(scope.clone(), at)),
+        );
         sections.add(Section::Flows, flows.all().cloned().map(StateRecord::Flow));
         sections.add(
             Section::LoginSubjects,
@@ -119,6 +133,9 @@ impl AccessState {
                 self.source_orders.insert(destination, sources),
             ),
             StateRecord::PortFlow(flow) => ensure_unique("the traffic of a port", self.port_flows.put(flow)),
+            StateRecord::DroppedTraffic(scope, at) => {
+                ensure_unique("the dropped traffic of a namespace", self.dropped_traffic.put(scope, at))
+            }
             StateRecord::Flow(flow) => ensure_unique("a traffic record", self.flows.put(Arc::unwrap_or_clone(flow))),
             StateRecord::Login(accessor, _)
             | StateRecord::LoginAgent(accessor, _)

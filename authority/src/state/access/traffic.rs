@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
-    access::traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_PER_REPORT_MAX, Flows, TrafficObservation},
+    access::{
+        dropped_traffic::{DROPS_PER_COMMAND_MAX, DroppedTraffic, TrafficScope},
+        traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_PER_REPORT_MAX, Flows, TrafficObservation},
+    },
+    levels::DROPPED_TRAFFIC,
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, ClusterState, check, replay::NAMESPACE_LIMITS},
     transparent::{
@@ -39,8 +43,11 @@ impl AccessState {
             change.touch(WatchKey::Flows);
         }
 
-        self.flows.evict_above_shares();
-        self.flows.evict_excess();
+        let mut evicted = self.flows.evict_above_shares();
+        evicted.extend(self.flows.evict_excess());
+        if cluster.supports(DROPPED_TRAFFIC) && !evicted.is_empty() {
+            self.put_drops(change, evicted.iter().map(|name| TrafficScope::Pairs(name.namespace().into())));
+        }
         Ok(Outcome::Done)
     }
 
@@ -52,6 +59,7 @@ impl AccessState {
     pub(in crate::state) fn record_port_flows(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         observations: &[PortObservation],
     ) -> Result<Outcome, Rejection> {
         check::at_most("ports in a traffic report", observations.len(), PORT_EDGES_PER_REPORT_MAX)?;
@@ -64,9 +72,42 @@ impl AccessState {
             self.port_flows.put(Arc::new(PortFlow { observation, last_at: change.now, modified: change.revision() }));
         }
 
-        self.port_flows.trim(change.expiry_cutoff.minus(PORT_EDGE_RETENTION));
+        let evicted = self.port_flows.trim(change.expiry_cutoff.minus(PORT_EDGE_RETENTION));
+        if cluster.supports(DROPPED_TRAFFIC) && !evicted.is_empty() {
+            self.put_drops(change, evicted.into_iter().map(TrafficScope::Edges));
+        }
+
         change.touch(WatchKey::Flows);
         Ok(Outcome::Done)
+    }
+
+    /// Returns where a limit has dropped flows or edges.
+    pub const fn dropped_traffic(&self) -> &DroppedTraffic {
+        &self.dropped_traffic
+    }
+
+    pub(in crate::state) fn record_dropped_traffic(
+        &mut self,
+        change: &mut ApplyContext,
+        scopes: &[TrafficScope],
+    ) -> Result<Outcome, Rejection> {
+        check::at_most("namespaces with dropped traffic", scopes.len(), DROPS_PER_COMMAND_MAX)?;
+        for scope in scopes {
+            check::text("the namespace in a traffic report", scope.namespace(), OBJECT_NAME_BYTES_MAX)?;
+        }
+
+        self.put_drops(change, scopes.iter().cloned());
+        change.touch(WatchKey::Flows);
+        Ok(Outcome::Done)
+    }
+
+    fn put_drops(&mut self, change: &ApplyContext, scopes: impl Iterator<Item = TrafficScope>) {
+        for scope in scopes {
+            self.dropped_traffic.put(scope, change.now);
+        }
+
+        // No read looks back further than the edges are retained.
+        self.dropped_traffic.trim(change.expiry_cutoff.minus(PORT_EDGE_RETENTION));
     }
 
     pub(in crate::state) fn expire_flows(&mut self, change: &mut ApplyContext) {

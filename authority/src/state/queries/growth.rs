@@ -50,6 +50,7 @@ impl State {
             Command::Bootstrap(_)
             | Command::RaiseFeatureLevel { .. }
             | Command::ForceFeatureLevel
+            | Command::NoteDroppedTraffic(_)
             | Command::CreateJoinToken(_)
             | Command::AdmitServer(_)
             | Command::AnnounceServer { .. }

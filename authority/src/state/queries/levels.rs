@@ -1,14 +1,24 @@
 //! Finds the other datacenters and the agents whose feature level is too low.
 
 use crate::{
+    federation::Datacenter,
     id::FeatureLevel,
     levels::readers::{PeerTooOld, Reader},
     roots::party::PartyId,
     spiffe::Name,
-    state::State,
+    state::{State, replay::SWITCHOVER},
 };
 
 impl State {
+    /// Returns the feature level of another datacenter, or `None` if it has not reported one to this datacenter.
+    pub fn reported_level_of(&self, other: &Datacenter) -> Option<FeatureLevel> {
+        let level = self.cluster.reported_level(&Reader::Datacenter(other.name.clone(), other.cluster))?;
+
+        // A switchover records this lower bound for each secondary, which reports its own level when it reattaches.
+        let is_assumed = level == SWITCHOVER && self.recovery.awaits_handback(&other.name);
+        (!is_assumed).then_some(level)
+    }
+
     /// Returns the refusal of a secondary that has reported a level below [`FeatureLevel::OLDEST`] to this primary. A
     /// secondary that has not reported yet, for example after a promotion, is not refused.
     pub fn too_old_secondary(&self, name: &Name) -> Option<PeerTooOld> {
@@ -17,8 +27,7 @@ impl State {
             return None;
         }
 
-        let secondary = self.federation.datacenter(name)?;
-        let level = self.cluster.reported_level(&Reader::Datacenter(name.clone(), secondary.cluster))?;
+        let level = self.reported_level_of(self.federation.datacenter(name)?)?;
         (level < FeatureLevel::OLDEST).then(|| PeerTooOld::datacenter(name, level))
     }
 

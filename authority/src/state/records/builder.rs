@@ -172,6 +172,7 @@ impl State {
             | StateRecord::SourceOrder(..)
             | StateRecord::Flow(_)
             | StateRecord::PortFlow(_)
+            | StateRecord::DroppedTraffic(..)
             | StateRecord::Login(..)
             | StateRecord::LoginAgent(..)
             | StateRecord::DueLogin(_)

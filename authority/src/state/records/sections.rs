@@ -122,6 +122,7 @@ pub(in crate::state) enum Section {
     PortFlows,
     DatacenterOrder,
     AgentSettings,
+    DroppedTraffic,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

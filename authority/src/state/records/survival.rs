@@ -126,6 +126,7 @@ impl StateRecord {
             | Self::ChargedRevocation(..)
             | Self::Flow(_)
             | Self::PortFlow(_)
+            | Self::DroppedTraffic(..)
             | Self::DatacenterOrder(_)
             | Self::AgentSettings(_)
             | Self::CatalogNode(_)

@@ -2,8 +2,10 @@
 
 use carrack_authority::{
     Command, State,
+    access::dropped_traffic::TrafficScope,
     access::intention::{Action, Effect, Intention, Party, ServicePort},
     id::FeatureLevel,
+    levels::DROPPED_TRAFFIC,
 };
 use uuid::Uuid;
 
@@ -18,6 +20,9 @@ impl Chooser<'_> {
             0..2 => self.intention(state),
             2 => self.intention_deletion(state),
             3..5 => self.service_intentions(state),
+            _ if self.level_max >= DROPPED_TRAFFIC && self.once_in(3) => {
+                Command::NoteDroppedTraffic(vec![TrafficScope::Edges(self.of(&["shop", "bank"]).into())])
+            }
             _ if self.of(&[true, false]) => {
                 Command::NotePortFlows(vec![traffic::plaintext("shop", self.of(&[80, 81]))])
             }

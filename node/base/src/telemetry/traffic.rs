@@ -1,7 +1,10 @@
 //! Aggregates allowed and denied connections per client and service until they are reported. The counts come from local
 //! authorization decisions and from reports by other nodes.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use carrack_authority::{
     access::{
@@ -22,6 +25,10 @@ type Pair = (Name, SpiffeId);
 #[derive(Default)]
 pub struct Traffic {
     flows: Mutex<BTreeMap<Pair, TrafficObservation>>,
+    /// The last pair that was taken. The next report continues after it, so that busy pairs cannot starve the others.
+    last_taken: Mutex<Option<Pair>>,
+    /// The namespaces of the destinations whose pairs were dropped.
+    dropped: Mutex<BTreeSet<String>>,
     /// The clients of a pod agent's transparent pod, with the pod's service and service account.
     ports: Mutex<Option<(Name, String, PortUses)>>,
     new_flow: Notify,
@@ -71,20 +78,43 @@ impl Traffic {
         }
     }
 
-    /// Inserts a new client and service pair. If the map is full, the pair is dropped until the next report frees
-    /// space.
+    /// Inserts a new client and service pair, or notes that there is no room for it.
     fn insert(&self, flows: &mut BTreeMap<Pair, TrafficObservation>, flow: TrafficObservation) {
-        if flows.len() < FLOWS_MAX {
-            flows.insert((flow.destination.clone(), flow.source.clone()), flow);
+        if flows.len() >= FLOWS_MAX {
+            return self.note_dropped(flow.destination.namespace());
+        }
+
+        flows.insert((flow.destination.clone(), flow.source.clone()), flow);
+        self.new_flow.notify_one();
+    }
+
+    /// Notes that a limit has dropped a pair whose destination is in `namespace`.
+    pub fn note_dropped(&self, namespace: &str) {
+        let mut dropped = self.dropped.lock();
+        if dropped.len() < FLOWS_MAX && !dropped.contains(namespace) {
+            dropped.insert(namespace.into());
             self.new_flow.notify_one();
         }
     }
 
-    /// Removes and returns up to `limit` entries that are due to be reported.
+    /// Removes and returns up to `limit` of the namespaces whose pairs were dropped.
+    pub fn take_dropped(&self, limit: usize) -> Vec<String> {
+        let mut dropped = self.dropped.lock();
+        std::iter::from_fn(|| dropped.pop_first()).take(limit).collect()
+    }
+
+    /// Removes and returns up to `limit` entries that are due to be reported. The entries take turns.
     pub fn take(&self, limit: usize, is_due: impl Fn(&TrafficObservation) -> bool) -> Vec<TrafficObservation> {
         let mut flows = self.flows.lock();
-        let due: Vec<Pair> =
-            flows.iter().filter(|(_, flow)| is_due(flow)).take(limit).map(|(pair, _)| pair.clone()).collect();
+        let mut last_taken = self.last_taken.lock();
+
+        let later = flows.range((last_taken.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let in_turn = later.chain(flows.iter()).take(flows.len());
+        let due = Vec::from_iter(in_turn.filter(|(_, flow)| is_due(flow)).take(limit).map(|(pair, _)| pair.clone()));
+
+        if let Some(last) = due.last() {
+            *last_taken = Some(last.clone());
+        }
         due.iter().filter_map(|pair| flows.remove(pair)).collect()
     }
 
@@ -114,10 +144,48 @@ impl Traffic {
 
     /// Returns whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
-        self.flows.lock().is_empty() && self.ports.lock().is_none()
+        self.flows.lock().is_empty() && self.ports.lock().is_none() && self.dropped.lock().is_empty()
     }
 }
 
 fn truncate_decider(text: &str) -> &str {
     &text[..text.floor_char_boundary(DECIDER_BYTES_MAX)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connect(traffic: &Traffic, client: usize, destination: &str) {
+        traffic.add(TrafficObservation {
+            source: format!("spiffe://example.org/ns/default/dc/dc1/svc/client-{client}").parse().unwrap(),
+            destination: Name::parse_service("service", destination).unwrap(),
+            allowed: 1,
+            denied: 0,
+            is_allowed: true,
+            decider: String::new(),
+        });
+    }
+
+    #[test]
+    fn every_pair_is_reported_although_the_first_ones_stay_busy() {
+        let traffic = Traffic::default();
+        let mut reported = BTreeSet::new();
+
+        for _ in 0..3 {
+            (0..25).for_each(|client| connect(&traffic, client, "web"));
+            reported.extend(traffic.take(10, |_| true).into_iter().map(|flow| flow.source));
+        }
+        assert_eq!(reported.len(), 25);
+    }
+
+    #[test]
+    fn a_pair_without_room_is_reported_by_its_namespace() {
+        let traffic = Traffic::default();
+        (0..FLOWS_MAX).chain([0]).for_each(|client| connect(&traffic, client, "web"));
+        assert_eq!(traffic.take_dropped(10), [""; 0]);
+
+        connect(&traffic, 0, "shop/cart");
+        assert_eq!(traffic.take_dropped(10), ["shop"]);
+    }
 }

@@ -1,11 +1,15 @@
-//! Records the clients that transparent pods report for their ports. To limit writes to the Raft log, a known edge is
+//! Collects the clients that transparent pods report for their ports. To limit writes to the Raft log, a known edge is
 //! refreshed often only while strict mode would refuse it.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 use carrack_authority::{
-    Command, State,
-    access::intention::Source,
+    State,
+    access::{dropped_traffic::DROPS_MAX, intention::Source},
     cluster::agent::ProvenPod,
     spiffe::Name,
     transparent::{
@@ -14,18 +18,12 @@ use carrack_authority::{
         policy::is_object_name,
     },
 };
-use carrack_base::log;
 use carrack_proto::convert::mesh::{PortClient, PortReport};
 use parking_lot::Mutex;
-use tokio::{
-    sync::Notify,
-    time::{Instant, sleep},
-};
+use tokio::{sync::Notify, time::Instant};
 
-use crate::{context::ServerContext, pod_watch::mesh::MeshSnapshot, reconciler::PROPOSE_TIMEOUT};
+use crate::{context::ServerContext, pod_watch::mesh::MeshSnapshot};
 
-/// The interval over which reports are batched into one log entry.
-const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// The intervals at which the last-seen time of an edge is updated.
 const REFUSED_EDGE_INTERVAL: Duration = Duration::from_secs(20);
 const OTHER_EDGE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -36,8 +34,15 @@ const BATCH_PER_NAMESPACE_MAX: usize = PORT_EDGES_PER_REPORT_MAX / 4;
 /// The edges that are waiting for the Raft log, by Kubernetes namespace.
 #[derive(Default)]
 pub struct PortTraffic {
-    waiting: Mutex<BTreeMap<String, BTreeMap<PortEdge, PortObservation>>>,
+    waiting: Mutex<BTreeMap<String, BTreeMap<PortEdge, Waiting>>>,
     has_new_edges: Notify,
+    /// The Kubernetes namespaces whose edges a limit has dropped.
+    dropped: Mutex<BTreeSet<String>>,
+}
+
+struct Waiting {
+    since: Instant,
+    observation: PortObservation,
 }
 
 impl PortTraffic {
@@ -52,12 +57,30 @@ impl PortTraffic {
 
         let mesh = context.agent_feed.pod_watch.mesh();
 
+        // Such a port is listed until it allows any plaintext, so its omitted clients add nothing.
+        let outside_ports = BTreeSet::from_iter(report.uses.iter().filter_map(|port_use| {
+            let PortClient::NewPlaintext(address) = port_use.client else { return None };
+            (classify(&mesh, &pod.namespace, address, true) == Some(EdgeClient::Plaintext)).then_some(port_use.port)
+        }));
+
         for port_use in report.uses.into_iter().take(PORT_EDGES_PER_REPORT_MAX) {
             let (client, address) = match port_use.client {
                 PortClient::Mtls(service) => (Some(EdgeClient::Mtls(service)), None),
                 PortClient::DeniedRequests(service) => (Some(EdgeClient::DeniedRequests(service)), None),
                 PortClient::NewPlaintext(address) => (classify(&mesh, &pod.namespace, address, true), Some(address)),
                 PortClient::OpenPlaintext(address) => (classify(&mesh, &pod.namespace, address, false), Some(address)),
+                // The port may receive any plaintext, or its clients are about to be enrolled.
+                PortClient::OmittedPlaintext
+                    if allows_plaintext(&mesh, &pod.namespace, &report.account, port_use.port)
+                        || outside_ports.contains(&port_use.port)
+                        || mesh.is_in_rollout(&pod.namespace) =>
+                {
+                    continue;
+                }
+                PortClient::OmittedPlaintext | PortClient::Omitted => {
+                    self.note_dropped(&pod.namespace);
+                    continue;
+                }
             };
             let Some(client) = client else { continue };
 
@@ -75,35 +98,61 @@ impl PortTraffic {
         }
     }
 
-    fn add(&self, observation: PortObservation) {
+    pub(super) fn add(&self, observation: PortObservation) {
+        let namespace = &observation.edge.namespace;
         let mut waiting = self.waiting.lock();
-        if waiting.values().map(BTreeMap::len).sum::<usize>() >= PORT_EDGES_MAX {
+        if let Some(known) = waiting.get_mut(namespace).and_then(|edges| edges.get_mut(&observation.edge)) {
+            known.observation = observation;
             return;
         }
 
-        let edges = waiting.entry(observation.edge.namespace.clone()).or_default();
-        if edges.len() < WAITING_PER_NAMESPACE_MAX {
-            edges.insert(observation.edge.clone(), observation);
+        let is_full = waiting.values().map(BTreeMap::len).sum::<usize>() >= PORT_EDGES_MAX
+            || waiting.get(namespace).is_some_and(|edges| edges.len() >= WAITING_PER_NAMESPACE_MAX);
+        if is_full {
+            return self.note_dropped(namespace);
+        }
+
+        let edges = waiting.entry(namespace.clone()).or_default();
+        edges.insert(observation.edge.clone(), Waiting { since: Instant::now(), observation });
+        self.has_new_edges.notify_one();
+    }
+
+    pub fn note_dropped(&self, namespace: &str) {
+        let mut dropped = self.dropped.lock();
+        if dropped.len() < DROPS_MAX && dropped.insert(namespace.into()) {
             self.has_new_edges.notify_one();
         }
     }
 
-    fn take_batch(&self) -> Vec<PortObservation> {
+    pub(super) fn take_dropped(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.dropped.lock())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.lock().is_empty() && self.dropped.lock().is_empty()
+    }
+
+    pub(super) async fn wait_for_edges(&self) {
+        self.has_new_edges.notified().await;
+    }
+
+    /// Removes the edges that have waited longest. One namespace gets only its share, so that it cannot delay the others.
+    pub(super) fn take_batch(&self) -> Vec<PortObservation> {
         let mut waiting = self.waiting.lock();
-        let mut batch = Vec::new();
 
-        // Busy namespaces come last, so that they cannot delay the others.
-        let mut namespaces = Vec::from_iter(waiting.values_mut());
-        namespaces.sort_by_key(|edges| edges.len());
-        for edges in namespaces {
-            let count = BATCH_PER_NAMESPACE_MAX.min(PORT_EDGES_PER_REPORT_MAX - batch.len());
-            batch.extend(std::iter::from_fn(|| edges.pop_first()).take(count).map(|(_, observation)| observation));
+        let mut oldest = Vec::new();
+        for edges in waiting.values() {
+            let mut of_namespace = Vec::from_iter(edges.values());
+            of_namespace.sort_by_key(|edge| edge.since);
+            oldest.extend(of_namespace.into_iter().take(BATCH_PER_NAMESPACE_MAX));
         }
+        oldest.sort_by_key(|edge| edge.since);
+        let batch = Vec::from_iter(oldest.iter().take(PORT_EDGES_PER_REPORT_MAX).map(|edge| edge.observation.clone()));
 
+        for PortObservation { edge, .. } in &batch {
+            waiting.get_mut(&edge.namespace).map(|edges| edges.remove(edge));
+        }
         waiting.retain(|_, edges| !edges.is_empty());
-        if !waiting.is_empty() {
-            self.has_new_edges.notify_one();
-        }
         batch
     }
 }
@@ -135,9 +184,9 @@ fn is_due(context: &ServerContext, state: &State, mesh: &MeshSnapshot, observati
             !observation.decide(intentions, &source, context.settings.default_policy).is_allowed
         }
         EdgeClient::DeniedRequests(_) => true,
-        EdgeClient::Plaintext | EdgeClient::LeftoverPlaintext => !mesh
-            .labeled(&edge.namespace)
-            .is_some_and(|labeled| labeled.plaintext_ports.contains(&edge.account, edge.port)),
+        EdgeClient::Plaintext | EdgeClient::LeftoverPlaintext => {
+            !allows_plaintext(mesh, &edge.namespace, &edge.account, edge.port)
+        }
     };
 
     let has_changed = recorded.observation.is_http != observation.is_http;
@@ -145,41 +194,50 @@ fn is_due(context: &ServerContext, state: &State, mesh: &MeshSnapshot, observati
     context.replica.cluster_time().since(recorded.last_at) >= interval
 }
 
-/// Commits the waiting edges until the server stops.
-pub async fn record(context: Arc<ServerContext>) {
-    let traffic = &context.agent_feed.port_traffic;
-    let mut stopped = context.stopped.clone();
-
-    let work = async {
-        loop {
-            traffic.has_new_edges.notified().await;
-            sleep(BATCH_INTERVAL).await;
-            commit(&context, traffic.take_batch()).await;
-        }
-    };
-
-    tokio::select! {
-        biased;
-        _ = stopped.wait_for(|stopped| *stopped) => {}
-        () = work => {}
-    }
+fn allows_plaintext(mesh: &MeshSnapshot, namespace: &str, account: &str, port: u16) -> bool {
+    mesh.labeled(namespace).is_some_and(|labeled| labeled.plaintext_ports.contains(account, port))
 }
 
-async fn commit(context: &ServerContext, batch: Vec<PortObservation>) {
-    if batch.is_empty() {
-        return;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn observe(traffic: &PortTraffic, namespace: &str, ports: u16) {
+        for port in 1..=ports {
+            let service = Name::parse("service", "web").unwrap();
+            let edge = PortEdge {
+                namespace: namespace.into(),
+                account: "web".into(),
+                service,
+                port,
+                client: EdgeClient::Plaintext,
+            };
+            traffic.add(PortObservation { edge, address: None, is_http: false });
+        }
     }
 
-    let deadline = Instant::now() + PROPOSE_TIMEOUT;
-    match context.replica.propose(Command::NotePortFlows(batch.clone()), deadline).await {
-        Ok(proposed) => {
-            if let Err(rejection) = proposed.outcome.into_result() {
-                log::warn!(%rejection, "cannot record the traffic to transparent pods");
-            }
+    #[tokio::test(start_paused = true)]
+    async fn every_edge_is_recorded_although_the_first_ones_stay_busy() {
+        let traffic = PortTraffic::default();
+        let mut recorded = BTreeSet::new();
+
+        for _ in 0..8 {
+            observe(&traffic, "large", 300);
+            (0..6).for_each(|number| observe(&traffic, &format!("small-{number}"), 100));
+            recorded.extend(traffic.take_batch().into_iter().map(|observation| observation.edge));
+            tokio::time::advance(Duration::from_secs(5)).await;
         }
-        Err(error) => {
-            log::debug!(%error, "cannot record the traffic to transparent pods; retrying later");
-            batch.into_iter().for_each(|observation| context.agent_feed.port_traffic.add(observation));
+        assert_eq!(recorded.len(), 900);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_namespace_that_exceeds_its_share_is_marked() {
+        let traffic = PortTraffic::default();
+        let share = u16::try_from(WAITING_PER_NAMESPACE_MAX).unwrap();
+
+        for (namespace, ports) in [("busy", share + 1), ("full", share), ("full", share)] {
+            observe(&traffic, namespace, ports);
         }
+        assert_eq!(Vec::from_iter(traffic.take_dropped()), ["busy"]);
     }
 }

@@ -1,14 +1,19 @@
-//! Records the service-to-service flows that this server's agents report. To limit writes to the Raft log, new flows
-//! are recorded promptly and known flows only once an hour.
+//! Writes the traffic that this server's agents report to the Raft log: the service-to-service flows, and the edges of
+//! transparent pods. To limit writes, new flows are recorded promptly and known flows only once an hour.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
-    access::traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation},
+    access::{
+        dropped_traffic::{DROPS_PER_COMMAND_MAX, TrafficScope},
+        traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation},
+    },
+    levels::DROPPED_TRAFFIC,
     time::Timestamp,
 };
 use carrack_base::log;
+use futures::future::select;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -26,10 +31,11 @@ const CHANGED_FLOW_INTERVAL: Duration = Duration::from_secs(300);
 /// Records the agents' traffic reports until `stopped` becomes true. Counts from the last hour are lost when this
 /// server exits.
 pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
+    let feed = &context.agent_feed;
     let work = async {
         loop {
-            if context.agent_feed.traffic.is_empty() {
-                context.agent_feed.traffic.wait_for_new_flow().await;
+            if feed.traffic.is_empty() && feed.port_traffic.is_empty() {
+                select(pin!(feed.traffic.wait_for_new_flow()), pin!(feed.port_traffic.wait_for_edges())).await;
             }
             sleep(BATCH_INTERVAL).await;
             record(&context).await;
@@ -43,23 +49,52 @@ pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Recei
 }
 
 async fn record(context: &ServerContext) {
+    let feed = &context.agent_feed;
     let state = context.replica.state().state.clone();
     let now = context.replica.cluster_time();
 
-    let due = context.agent_feed.traffic.take(FLOWS_PER_REPORT_MAX, |flow| is_due(&state, flow, now));
-    if due.is_empty() {
-        return;
+    if state.cluster().supports(DROPPED_TRAFFIC) {
+        record_drops(context, &state).await;
     }
 
-    let deadline = Instant::now() + PROPOSE_TIMEOUT;
-    let outcome = match context.replica.propose(Command::NoteFlows(due.clone()), deadline).await {
-        Ok(proposed) => proposed.outcome.into_result().map_err(|rejection| rejection.to_string()),
+    let flows = feed.traffic.take(FLOWS_PER_REPORT_MAX, |flow| is_due(&state, flow, now));
+    if !flows.is_empty() && !commit(context, Command::NoteFlows(flows.clone())).await {
+        flows.into_iter().for_each(|flow| feed.traffic.add(flow));
+    }
+
+    let edges = feed.port_traffic.take_batch();
+    if !edges.is_empty() && !commit(context, Command::NotePortFlows(edges.clone())).await {
+        edges.into_iter().for_each(|edge| feed.port_traffic.add(edge));
+    }
+}
+
+async fn record_drops(context: &ServerContext, state: &State) {
+    let feed = &context.agent_feed;
+    let pairs = feed.traffic.take_dropped(usize::MAX).into_iter().filter(|name| state.access().has_namespace(name));
+    let edges = feed.port_traffic.take_dropped().into_iter();
+    let scopes = Vec::from_iter(pairs.map(TrafficScope::Pairs).chain(edges.map(TrafficScope::Edges)));
+
+    for batch in scopes.chunks(DROPS_PER_COMMAND_MAX) {
+        if commit(context, Command::NoteDroppedTraffic(batch.to_vec())).await {
+            continue;
+        }
+
+        for scope in batch {
+            match scope {
+                TrafficScope::Pairs(namespace) => feed.traffic.note_dropped(namespace),
+                TrafficScope::Edges(namespace) => feed.port_traffic.note_dropped(namespace),
+            }
+        }
+    }
+}
+
+/// Returns whether the command was applied.
+async fn commit(context: &ServerContext, command: Command) -> bool {
+    let outcome = match context.replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await {
+        Ok(proposed) => proposed.outcome.into_result().map(drop).map_err(|rejection| rejection.to_string()),
         Err(error) => Err(error.to_string()),
     };
-    if let Err(reason) = outcome {
-        log::debug!(reason, "cannot record the traffic flows; retrying later");
-        due.into_iter().for_each(|flow| context.agent_feed.traffic.add(flow));
-    }
+    outcome.inspect_err(|reason| log::debug!(reason, "cannot record the traffic; retrying later")).is_ok()
 }
 
 fn is_due(state: &State, flow: &TrafficObservation, now: Timestamp) -> bool {

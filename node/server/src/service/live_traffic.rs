@@ -8,15 +8,20 @@ use carrack_authority::{
     State,
     access::{
         acl::Token,
+        dropped_traffic::TrafficScope,
         intention::{Decider, Source, Target, decide},
-        traffic::TrafficObservation,
+        traffic::{FLOWS_MAX, TrafficObservation},
     },
+    levels::DROPPED_TRAFFIC,
     roots::party::{PartyConnection, PartyId},
     spiffe::{Name, SpiffeId},
     time::{Timestamp, format_short_duration},
 };
 use carrack_base::live_traffic::{Cause, Pair, Peer, REPORT_INTERVAL, Role};
-use carrack_client::live_traffic::{LiveEdge, LiveTraffic, TrafficPeer};
+use carrack_client::{
+    live_traffic::{LiveEdge, LiveTraffic, TrafficPeer},
+    warning::{Warning, WarningCode},
+};
 use carrack_proto::{
     convert::{agent::traffic_from_wire, mesh::decode},
     traffic::{PendingFlowsQuery, Series, SeriesQuery, peer_query::Query},
@@ -31,6 +36,9 @@ use crate::{
     },
     context::ServerContext,
 };
+
+/// How long a dropped pair counts as missing. A daily job has connected again by then.
+const DROPPED_PAIRS_PERIOD: Duration = Duration::from_secs(86_400);
 
 /// The filters of a read.
 pub struct TrafficFilter<'a> {
@@ -206,28 +214,43 @@ fn verdict(
     preference.into_iter().find(|verdict| verdicts.contains(verdict)).map(String::from)
 }
 
-/// Returns the allowed and denied counts that the servers have received but not committed, by destination and source.
-pub async fn uncommitted_counts(
+/// Returns a warning if pairs may be missing in the namespaces that `is_listed` selects.
+pub fn incompleteness(state: &State, now: Timestamp, is_listed: impl Fn(&str) -> bool) -> Option<Warning> {
+    let has_listed_pairs = |scope: &TrafficScope| matches!(scope, TrafficScope::Pairs(name) if is_listed(name));
+
+    // An evicted pair may have been idle for weeks, so every drop counts while the table stays full.
+    let is_full = state.access().flows().count() >= FLOWS_MAX;
+    let since = if is_full { Timestamp(0) } else { now.minus(DROPPED_PAIRS_PERIOD) };
+    let is_incomplete = (is_full && !state.cluster().supports(DROPPED_TRAFFIC))
+        || state.access().dropped_traffic().affects(since, has_listed_pairs);
+
+    let message =
+        "clients may be missing, because a limit has dropped pairs; see docs/reference/intentions.md#traffic-counts";
+    is_incomplete.then(|| Warning::new(WarningCode::IncompleteTraffic, message.to_owned()))
+}
+
+/// Returns the allowed and denied counts that the servers have not yet committed to the Raft log, by destination and
+/// source. Without a server's response, the result is only as current as the Raft log.
+pub async fn uncommitted_flows(
     context: &ServerContext,
     state: &State,
     token: &Token,
 ) -> BTreeMap<(Name, SpiffeId), (u64, u64)> {
+    let mut counts = BTreeMap::<_, (u64, u64)>::new();
+
     // Too many reads are no error, because the committed counts are a valid response too.
     let Some(_permit) = context.agent_feed.live_traffic.try_start_read(state.access().namespace_of(token)) else {
-        return BTreeMap::new();
+        return counts;
     };
 
     let responses = read_from_all(context, state, Query::PendingFlows(PendingFlowsQuery {})).await;
-    let mut counts = BTreeMap::<_, (u64, u64)>::new();
-
-    // Without a server's response, the counts are only as current as the Raft log.
-    let pending = responses.received.into_iter().filter_map(|(_, response)| response.pending_flows);
-    let flows = pending.filter_map(|pending| decode(&pending.traffic).and_then(traffic_from_wire).ok()).flatten();
-
-    for TrafficObservation { source, destination, allowed, denied, .. } in flows {
-        let (all_allowed, all_denied) = counts.entry((destination, source)).or_default();
-        *all_allowed = all_allowed.saturating_add(allowed);
-        *all_denied = all_denied.saturating_add(denied);
+    for pending in responses.received.into_iter().filter_map(|(_, response)| response.pending_flows) {
+        let flows = decode(&pending.traffic).and_then(traffic_from_wire).unwrap_or_default();
+        for TrafficObservation { source, destination, allowed, denied, .. } in flows {
+            let (all_allowed, all_denied) = counts.entry((destination, source)).or_default();
+            *all_allowed = all_allowed.saturating_add(allowed);
+            *all_denied = all_denied.saturating_add(denied);
+        }
     }
     counts
 }

@@ -1,21 +1,22 @@
 //! `carrack edges` and `carrack intention suggest`: shows observed traffic between services, and suggests the
 //! intentions that it needs.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
+    output::{Format, Output, visible},
+};
 use carrack_client::{
-    Preserved,
+    Preserved, Response,
     endpoints::{LIST_EDGES, WRITE_INTENTION},
     intention::{IntentionRequest, TrafficEdge},
+    warning::WarningCode,
 };
 use clap::Args;
 use serde_json::json;
 
 use super::live_traffic;
-use crate::cli::{
-    access::namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 /// The arguments of `carrack edges`.
 #[derive(Clone, Debug, Args)]
@@ -71,7 +72,10 @@ impl EdgesArgs {
 
         // A qualified service may be outside the selected namespace, and the server would filter it out.
         let scoped = if service.is_some() { client.unscoped() } else { client.clone() };
-        let mut edges: Vec<Preserved<TrafficEdge>> = scoped.send_as(LIST_EDGES.request()).await?.value;
+        let response: Response<Vec<Preserved<TrafficEdge>>> = scoped.send_as(LIST_EDGES.request()).await?;
+        response.header_warnings().iter().for_each(|warning| output.warning(&warning.message));
+
+        let mut edges = response.value;
         edges.retain(|edge| is_selected(edge));
 
         if output.format() == Format::Json {
@@ -98,6 +102,19 @@ impl EdgesArgs {
 impl SuggestArgs {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let edges = client.send(LIST_EDGES.request()).await?;
+        if let Some(warning) =
+            edges.header_warnings().into_iter().find(|warning| warning.code == WarningCode::IncompleteTraffic)
+        {
+            return Err(CliError::Failed {
+                what: format!(
+                    "no intentions are suggested, because the observed traffic is incomplete: {}",
+                    warning.message
+                ),
+                next: Some("`carrack edges` lists the known pairs; do not deny by default on that basis alone"),
+                source: None,
+            });
+        }
+
         let is_needed = |edge: &&TrafficEdge| {
             edge.by_default && (edge.allowed_now || self.denied) && is_in_selected_namespace(&edge.destination, client)
         };

@@ -1,7 +1,8 @@
-//! The command and the record of the traffic to transparent pods.
+//! The commands and the records of the traffic to transparent pods, and of dropped traffic.
 
 use carrack_authority::{
     Command,
+    access::dropped_traffic::TrafficScope,
     id::Revision,
     state::StateRecord,
     time::Timestamp,
@@ -16,15 +17,21 @@ fn observation(client: EdgeClient, address: Option<&str>) -> PortObservation {
 }
 
 pub(crate) fn commands() -> Vec<Command> {
-    vec![Command::NotePortFlows(vec![
-        observation(EdgeClient::Mtls(name("api")), None),
-        observation(EdgeClient::DeniedRequests(name("api")), None),
-        observation(EdgeClient::Plaintext, Some("10.0.0.1")),
-        observation(EdgeClient::LeftoverPlaintext, Some("fd00::1")),
-    ])]
+    vec![
+        Command::NotePortFlows(vec![
+            observation(EdgeClient::Mtls(name("api")), None),
+            observation(EdgeClient::DeniedRequests(name("api")), None),
+            observation(EdgeClient::Plaintext, Some("10.0.0.1")),
+            observation(EdgeClient::LeftoverPlaintext, Some("fd00::1")),
+        ]),
+        Command::NoteDroppedTraffic(vec![TrafficScope::Pairs("team".into()), TrafficScope::Edges("shop".into())]),
+    ]
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
     let observation = observation(EdgeClient::Plaintext, Some("10.0.0.1"));
-    vec![StateRecord::PortFlow(PortFlow { observation, last_at: Timestamp(5), modified: Revision(6) }.into())]
+    vec![
+        StateRecord::PortFlow(PortFlow { observation, last_at: Timestamp(5), modified: Revision(6) }.into()),
+        StateRecord::DroppedTraffic(TrafficScope::Edges("shop".into()), Timestamp(5)),
+    ]
 }

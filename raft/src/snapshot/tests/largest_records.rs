@@ -406,6 +406,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::Query(..)
         | StateRecord::AgentSettings(..)
         | StateRecord::PortFlow(..)
+        | StateRecord::DroppedTraffic(..)
         | StateRecord::Flow(..) => 4 << 10,
         StateRecord::Instance(..) | StateRecord::ExtendedQuery(..) => 5 << 10,
         StateRecord::DatacenterOrder(..) => DATACENTERS_MAX * 256,
