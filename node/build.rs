@@ -1,4 +1,4 @@
-//! Records the commit and the enabled cargo features for `carrack --version`.
+//! Records the commit and the enabled cargo features for `--version` of both binaries.
 
 use std::{env, path::Path, process::Command};
 
@@ -16,7 +16,9 @@ fn main() {
 
 fn commit_of_checkout() -> Option<String> {
     // Without this check, git would report the commit of any repository that the source was unpacked in.
-    if !Path::new("../.git").exists() {
+    let directory = env::current_dir().ok()?;
+    let workspace = directory.ancestors().find(|directory| directory.join("Cargo.lock").exists())?;
+    if !workspace.join(".git").exists() {
         return None;
     }
 

@@ -1,10 +1,7 @@
 //! The `carrack` command line: argument parsing and dispatch to subcommands.
 //!
-//! Start reading at `run`, which parses the arguments and reports errors, and `execute`, which dispatches. A subcommand
-//! sends its requests through `client::Client`, prints through `output::Output`, and fails with an `error::CliError`.
-//!
-//! The exit code is 0 on success, 1 on failure, 2 for a usage error, and 3 if `status --quiet` or `audit verify` finds
-//! a problem.
+//! Start reading at `execute`, which dispatches. `carrack_cli` parses the arguments, and has the client, the output and
+//! the errors of every subcommand.
 
 pub mod access;
 pub mod agent;
@@ -14,62 +11,43 @@ pub mod cluster;
 pub mod ca;
 mod catalog;
 mod causes;
-pub mod client;
+mod command_output;
 pub mod config;
 mod datacenter;
 pub mod dev;
-pub mod error;
-pub mod files;
+pub mod envoy;
+pub mod gateway;
 mod generated;
 mod help;
 mod id_prefixes;
 mod inject;
 pub mod intention;
-pub mod output;
 pub mod probe;
-pub mod proxy;
 pub mod server;
 
-use std::{
-    collections::BTreeMap,
-    ffi::OsString,
-    io::{
-        IsTerminal, Write, {self},
-    },
-    path::PathBuf,
-    process::ExitCode,
-    sync::LazyLock,
-};
+use std::{collections::BTreeMap, ffi::OsString, path::PathBuf, sync::LazyLock};
 
-use access::{acl, audit, login, logout, namespace, namespace::class::NamespaceClass, ui};
+use access::{acl, audit, login, logout, namespace, ui};
 #[cfg(test)]
 pub(crate) use ca::config::is_ca_config_key;
 use carrack_authority::{id::FeatureLevel, spiffe::Name};
-use carrack_base::{
-    telemetry::logs,
-    terminal_text::{multi_line, with_continuation_marks},
+use carrack_cli::{
+    client::{Client, connection::ConnectionArgs},
+    error::CliError,
+    namespace_class::NamespaceClass,
+    output::{Format, Output, TableWidth, secret_file::SecretFileArgs},
+    process::block_on,
+    program::{Program, version},
+    proxy::ProxyArgs,
+    redirect::RedirectArgs,
 };
 use certificates::{bundle, issuance, jwt, leaf, service};
 use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser};
-use client::{Client, connection::ConnectionArgs, saved_login};
 use cluster::{clock, federation, import, members, snapshot, status, token, upgrade};
-use error::{CliError, redaction::redact_secrets};
-use output::{
-    Format, Output, TableWidth, field,
-    secret_file::{SecretFile, SecretFileArgs},
-};
 
-/// The text of `carrack --version`, on one line. It starts with the version number, which scripts read as the second
-/// word of the output.
-static VERSION: LazyLock<String> = LazyLock::new(|| {
-    format!(
-        "{} (commit {}, feature level {}, cargo features: {})",
-        env!("CARGO_PKG_VERSION"),
-        env!("CARRACK_VERSION_COMMIT"),
-        FeatureLevel::SUPPORTED.0,
-        env!("CARRACK_VERSION_FEATURES"),
-    )
-});
+/// The text of `carrack --version`.
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| version(env!("CARRACK_VERSION_COMMIT"), env!("CARRACK_VERSION_FEATURES")));
 
 /// A highly available certificate authority for service meshes.
 #[derive(Parser)]
@@ -187,14 +165,14 @@ pub enum Command {
     #[command(subcommand)]
     Mtls(intention::mtls::MtlsCommand),
     /// Redirect a Kubernetes pod's TCP connections to its proxy; the injector runs this in an init container
-    Redirect(proxy::transparent::RedirectArgs),
+    Redirect(RedirectArgs),
     /// Run an mTLS sidecar proxy for a service that does not support TLS itself
-    Proxy(proxy::ProxyArgs),
+    Proxy(ProxyArgs),
     /// Run a gateway that routes mTLS connections between datacenters by SNI, without terminating TLS
-    Gateway(proxy::gateway::GatewayArgs),
+    Gateway(gateway::GatewayArgs),
     /// Configure Envoy as a service's sidecar proxy
     #[command(subcommand)]
-    Envoy(proxy::envoy::EnvoyCommand),
+    Envoy(envoy::EnvoyCommand),
     /// Add carrack's sidecars to the annotated pods in a Kubernetes manifest, and print it as YAML
     Inject(Box<inject::InjectArgs>),
     /// Search and verify the audit log of changes, logins and denied requests
@@ -221,101 +199,44 @@ pub enum Command {
     },
 }
 
-/// Runs the CLI with this process's arguments, environment and standard streams.
-pub fn main() -> ExitCode {
-    let to_strings =
-        |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned()));
-    let environment = std::env::vars_os().filter_map(to_strings).collect();
-    run(std::env::args_os(), &environment, &mut io::stdout(), &mut io::stderr(), io::stdout().is_terminal())
-}
+impl Program for Cli {
+    fn format(&self) -> Format {
+        self.format
+    }
 
-/// Runs the CLI with the given arguments and environment, writing to `output` and `errors`. `is_terminal` applies to
-/// `output`.
-pub fn run(
-    arguments: impl IntoIterator<Item = OsString>,
-    environment: &BTreeMap<String, String>,
-    output: &mut (dyn Write + Send),
-    errors: &mut (dyn Write + Send),
-    is_terminal: bool,
-) -> ExitCode {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let argument_texts: Vec<String> =
-        arguments.iter().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
-    let redact = |text: &str| redact_secrets(text, &argument_texts, environment);
+    fn configure<'a>(&self, output: Output<'a>, is_terminal: bool) -> Output<'a> {
+        let width = match (self.wide, is_terminal) {
+            (true, _) => TableWidth::Wide,
+            (false, true) => TableWidth::Shortened,
+            (false, false) => TableWidth::Complete,
+        };
+        output.with_table_width(width).with_field(self.field.clone())
+    }
 
-    let mut cli = match Cli::try_parse_from(&arguments) {
-        Ok(cli) => cli,
-        Err(error) => {
-            let error = help::extend(error, &arguments);
-            let is_help = !error.use_stderr();
-            let text = error.render().to_string();
+    fn extend_help(outcome: clap::Error, arguments: &[OsString]) -> clap::Error {
+        help::extend(outcome, arguments)
+    }
 
-            // There is nowhere to report a failure of this write.
-            let _ = if is_help {
-                output.write_all(text.as_bytes())
-            } else if selects_json(&argument_texts, environment) {
-                let summary = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().trim_end();
-                errors.write_all(CliError::usage(summary, "see --help").json_report(redact).as_bytes())
-            } else {
-                errors.write_all(sanitize_usage_error(&error, &redact(&text)).as_bytes())
-            };
-            return ExitCode::from(if is_help { 0 } else { 2 });
-        }
-    };
+    fn is_setting(name: &str) -> bool {
+        ca::config::is_ca_config_key(name)
+    }
 
-    let width = match (cli.wide, is_terminal) {
-        (true, _) => TableWidth::Wide,
-        (false, true) => TableWidth::Shortened,
-        (false, false) => TableWidth::Complete,
-    };
-    let mut output =
-        Output::new(cli.format, output).with_notes(errors).with_table_width(width).with_field(cli.field.clone());
-
-    let executed = execute(&mut cli, environment, &mut output);
-    let outcome = output.finish(executed);
-    logs::flush();
-
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        // The problems have already been printed to standard output.
-        Err(error @ (CliError::Problems | CliError::Inconclusive)) => ExitCode::from(error.exit_code()),
-        Err(error) => {
-            let is_json = cli.format == Format::Json && error.exit_code() != 0;
-            let report = if is_json { error.json_report(redact) } else { error.redacted_report(redact) };
-            // There is nowhere to report a failure of this write.
-            let _ = errors.write_all(report.as_bytes());
-            ExitCode::from(error.exit_code())
-        }
+    fn execute(&mut self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
+        execute(self, environment, output)
     }
 }
 
-/// Returns whether a command line that clap has rejected selects JSON output.
-fn selects_json(arguments: &[String], environment: &BTreeMap<String, String>) -> bool {
-    let mut words = arguments.iter().flat_map(|argument| argument.splitn(2, '='));
-    let flag = words.by_ref().find(|word| *word == "--format").and_then(|_| words.next());
-    flag.or_else(|| environment.get("CARRACK_FORMAT").map(String::as_str)) == Some("json")
-}
-
-/// Sanitizes a clap usage error for the terminal. clap quotes the rejected argument verbatim, so the lines of a
-/// multi-line argument would otherwise look like clap's own.
-fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
-    let quotes_line_break = error
-        .context()
-        .any(|(_, value)| matches!(value, clap::error::ContextValue::String(quoted) if quoted.contains('\n')));
-    if quotes_line_break { format!("{}\n", with_continuation_marks(text)) } else { multi_line(text) }
-}
-
 fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
-    let class = NamespaceClass::for_command(&cli.command);
+    let class = namespace::class::for_command(&cli.command);
     class.check(&cli.connection, environment, output)?;
     if let Some(name) = &cli.dc {
         datacenter::select(name, &mut cli.command, output)?;
     }
 
     if cli.field.is_some() {
-        field::check_supported(&cli.command)?;
+        command_output::check_supported(&cli.command)?;
     }
-    output.set_secret_file(SecretFile::for_command(&cli.command, cli.field.as_deref())?);
+    output.set_secret_file(command_output::secret_file(&cli.command, cli.field.as_deref())?);
 
     let is_login = match &cli.command {
         Command::Leaf(leaf::LeafCommand::Get(arguments)) => arguments.login.is_some(),
@@ -337,20 +258,8 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
             config::validate_server(arguments.resolve()?.0, true, output)
         }
         Command::Server(arguments) => server::run::server(arguments, &mut output.writer()),
-        Command::Agent(arguments) if arguments.validate => {
-            config::validate_agent(arguments.resolve(None)?.0, true, output)
-        }
         Command::Agent(arguments) if arguments.command.is_none() => {
-            if arguments.login.is_some() {
-                cli.connection.print_warnings(environment, output);
-            }
-
-            if arguments.sidecar {
-                return server::run::sidecar(arguments, connect()?, &mut output.writer());
-            }
-
-            let token = arguments.log_in(connect)?;
-            server::run::agent(arguments, token.as_ref(), &mut output.writer())
+            arguments.run.start(&cli.connection, environment, output)
         }
         Command::Config(command) => command.run(output),
         Command::Version if output.format() == Format::Json => output.json(&serde_json::json!({
@@ -381,7 +290,7 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
             cli.connection.print_warnings(environment, output);
             let mut client = connect()?;
             block_on(async {
-                if saved_login::applies_to(command) {
+                if login::uses_saved_login(command) {
                     client = client.with_saved_login(environment, output).await?;
                 }
 
@@ -390,11 +299,6 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
             })
         }
     }
-}
-
-fn block_on<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?.block_on(command)
 }
 
 /// Runs a command that sends requests to a server.

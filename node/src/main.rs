@@ -8,5 +8,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    carrack::cli::main()
+    carrack_cli::program::main::<carrack::cli::Cli>()
 }

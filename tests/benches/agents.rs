@@ -125,10 +125,7 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
 }
 
 /// Joins `agents` agents through a server other than the measured one, and returns their credentials.
-fn join(
-    cluster: &mut Cluster,
-    agents: usize,
-) -> anyhow::Result<Vec<carrack_base::keys::server_keys::ServerCredential>> {
+fn join(cluster: &mut Cluster, agents: usize) -> anyhow::Result<Vec<carrack_base::tls::identity::ServerCredential>> {
     let client = cluster.client();
     let grpc = cluster.any().grpc.to_string();
     let join = |number: usize| {

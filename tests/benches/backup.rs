@@ -10,10 +10,8 @@ use std::{
 
 use anyhow::{Context, ensure};
 use carrack_authority::spiffe::{Name, SpiffeId};
-use carrack_base::{
-    keys::sealing::{AgeSealer, Sealer},
-    tls::client::ServerRoots,
-};
+use carrack_base::tls::client::ServerRoots;
+use carrack_keys::sealing::{AgeSealer, Sealer};
 use carrack_tests::{
     cluster::Cluster,
     command::Carrack,

@@ -1,11 +1,5 @@
-//! Checks the direction of dependencies between workspace crates. Any crate may dev-depend on `workspace-hack`.
-//! - `benches -> tests -> { simulation, node } -> startup -> ui -> api -> server`
-//! - `startup -> proxy` and `{ server, proxy } -> { agent, integrations } -> base`
-//! - `base -> { raft, federation } -> proto -> authority` and `raft -> ports -> authority`
-//! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
-//! - `api -> inject -> authority`
-//! - `agent -> client -> authority` and `simulation -> still-clock`
-//! - `tidy` depends on none of them
+//! Checks the direction of dependencies between workspace crates, which docs/architecture.md shows. Any crate may
+//! dev-depend on `workspace-hack`, and `tidy` depends on none of them.
 
 use std::collections::BTreeSet;
 
@@ -14,21 +8,27 @@ use cargo_metadata::MetadataCommand;
 use super::files::root;
 
 /// The workspace's crates, lowest layer first. A crate may depend only on crates in lower layers.
-const LAYERS: [&[&str]; 13] = [
+const LAYERS: [&[&str]; 14] = [
     &[WORKSPACE_HACK, TIDY],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
     &["carrack-proto", "carrack-pkcs11", "carrack-client", "carrack-ports", "carrack-inject"],
     &["carrack-raft", "carrack-federation"],
     &["carrack-base"],
-    &["carrack-integrations", "carrack-agent"],
-    &["carrack-server", "carrack-proxy"],
-    &["carrack-api"],
-    &["carrack-ui"],
+    &["carrack-keys", "carrack-agent"],
+    &["carrack-integrations", "carrack-http"],
+    &["carrack-server", "carrack-proxy", "carrack-agent-api"],
+    &["carrack-api", "carrack-cli"],
+    &["carrack-ui", SIDECAR],
     &["carrack-startup"],
     &["carrack", "carrack-simulation"],
     &["carrack-tests"],
     &["carrack-benches"],
 ];
+
+const SIDECAR: &str = "carrack-sidecar";
+/// The crates that no injected pod may run.
+const SERVER_ONLY: [&str; 8] =
+    ["carrack-server", "carrack-raft", "carrack-keys", "carrack-integrations", "carrack-ui", "openraft", "sled", "age"];
 
 /// Clients of external stores for root keys. Only `carrack-integrations` may depend on them.
 const KEY_STORE_CLIENTS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
@@ -129,6 +129,24 @@ fn violation(edge: &Edge) -> Option<String> {
     (is_ours && !is_allowed).then(|| format!("{} must not depend on {}", edge.from, edge.to))
 }
 
+/// Reports the server's crates among those that the sidecar binary reaches through the workspace's crates.
+pub(crate) fn server_crates_in_sidecar(edges: &BTreeSet<Edge>) -> Vec<String> {
+    let mut reached = BTreeSet::from([SIDECAR]);
+    let mut unvisited = vec![SIDECAR];
+    let mut found = Vec::new();
+
+    while let Some(from) = unvisited.pop() {
+        for Edge { to, .. } in edges.iter().filter(|edge| edge.from == from) {
+            if SERVER_ONLY.contains(&to.as_str()) {
+                found.push(format!("{SIDECAR} must not contain {to}, on which {from} depends"));
+            } else if reached.insert(to) {
+                unvisited.push(to);
+            }
+        }
+    }
+    found
+}
+
 /// Reports dependencies of `authority` that are not in `PURE`.
 pub(crate) fn unlisted_authority_dependencies(edges: &BTreeSet<Edge>) -> Vec<String> {
     let of_authority = edges.iter().filter(|edge| edge.from == "carrack-authority");
@@ -179,6 +197,15 @@ mod tests {
         for edge in forbidden {
             assert_eq!(violations(&edges(&[edge])).len(), 1, "{edge:?}");
         }
+    }
+
+    #[test]
+    fn an_indirect_dependency_of_the_sidecar_on_the_server_is_reported() {
+        let chain = [(SIDECAR, "carrack-cli"), ("carrack-cli", "carrack-base"), ("carrack-server", "sled")];
+        let with = |edge| server_crates_in_sidecar(&edges(&[&chain[..], &[edge]].concat()));
+
+        assert_eq!(with(("carrack-base", "age")).len(), 1);
+        assert_eq!(with(("carrack-base", "age (dev)")).len(), 0);
     }
 
     #[test]

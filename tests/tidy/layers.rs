@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 const AUTHORITY: &[&str] = &["authority/src"];
-const FRONT_ENDS: &[&str] = &["node/src/cli", "node/ui/src"];
-const HANDLERS: &[&str] = &["node/api/src/http"];
+const FRONT_ENDS: &[&str] = &["node/src/cli", "node/cli/src", "node/ui/src"];
+const HANDLERS: &[&str] = &["node/api/src/http", "node/agent-api/src/http"];
 const SERVICES: &[&str] = &["node/server/src/service", "node/server/src/status"];
 
 /// A pattern that the production code in some directories must not contain.

@@ -31,6 +31,11 @@ fn crates_depend_only_in_the_allowed_direction() {
 }
 
 #[test]
+fn the_sidecar_contains_no_server() {
+    assert_no_violations(&dependencies::server_crates_in_sidecar(&dependencies::declared()));
+}
+
+#[test]
 fn the_authority_crate_has_only_allowed_dependencies() {
     assert_no_violations(&dependencies::unlisted_authority_dependencies(&dependencies::declared()));
 }

@@ -27,7 +27,7 @@ const ALLOWED: [(&str, usize, &str); 11] = [
     ("node/base/src/leaf_files/directory.rs", 2, "directory locks"),
     ("node/server/src/enroll/formation_guards.rs", 1, "a directory sync"),
     ("node/ports/src/directory.rs", 3, "carrack's own files, such as Raft snapshots, and a directory sync"),
-    ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
+    ("node/cli/src/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
 ];
 
 /// The `raft` crate is not checked: it reads only its own log and snapshots.
@@ -69,6 +69,6 @@ mod tests {
         }
 
         assert!(violations("node/src/a.rs", "fs::read_dir(path); // File::open").is_empty());
-        assert_eq!(violations("node/src/cli/files.rs", &"File::open(path);".repeat(3)).len(), 1);
+        assert_eq!(violations("node/cli/src/files.rs", &"File::open(path);".repeat(3)).len(), 1);
     }
 }

@@ -24,10 +24,6 @@ use carrack_agent::{
     traffic_report::report,
     trust_report::report_loaded_trust,
 };
-use carrack_api::{
-    http::{agent_api, agent_api::AgentApiState, serve},
-    socket::{Socket, SocketLogins, callers::CallerAuthentication},
-};
 use carrack_authority::{
     cluster::agent_settings::SettingValue, id::FeatureLevel, x509::signature_cache::SignatureCache,
 };
@@ -54,6 +50,10 @@ use carrack_base::{
         identity::{IdentityError, ServerIdentity},
     },
 };
+use carrack_http::{
+    listen::{ListenError, accept, bind, bind_optional},
+    serve,
+};
 use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -64,7 +64,10 @@ use tokio::{
 };
 use tonic::Code;
 
-use super::listeners::{ListenError, accept, bind, bind_optional};
+use crate::{
+    http::{self as agent_api, AgentApiState},
+    socket::{Socket, SocketLogins, callers::CallerAuthentication},
+};
 
 /// The interval for detecting that the agent was suspended, and for dropping idle subscriptions.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
@@ -191,7 +194,7 @@ pub struct Agent {
 
 impl Agent {
     /// Starts the agent, and first joins the datacenter if the agent has not joined yet. The future is boxed for the
-    /// same reason as in [`crate::Server::start`].
+    /// same reason as in `carrack_startup::Server::start`.
     pub fn start(options: AgentOptions, ports: AgentPorts) -> BoxFuture<'static, Result<Self, AgentStartError>> {
         Box::pin(Self::join_and_run(options, ports))
     }

@@ -42,27 +42,25 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::peer::ConnectionSlot,
 };
-use carrack_ports::Entropy;
-use carrack_proto::convert::agent::TokenPermissions;
-use carrack_server::audit::trail::RequestSource;
-use futures::future::BoxFuture;
-use tokio::time::Instant;
-
-use super::{
-    dispatch::variable,
+use carrack_http::{
     error::{HttpError, UnreadBody},
     forwarding::permits::ForwardingLimits,
+    paths::{BOOTSTRAP, is_forwarded_to_server},
     request::{
-        authorization::RequiredPermission,
         body,
         dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
         parameters::{Consistency, Parameters},
+        path::variable,
+        permission::RequiredPermission,
+        source::RequestSource,
     },
-    response,
-    response::Freshness,
-    routes::{BOOTSTRAP, is_forwarded_to_server},
+    response::{self, Freshness},
     unsupported,
 };
+use carrack_ports::Entropy;
+use carrack_proto::convert::agent::TokenPermissions;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
 
 /// Timeout for fetching a token's permissions or other uncached data from a server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -169,7 +167,7 @@ pub fn router(api_state: &Arc<AgentApiState>) -> axum::Router {
 /// Returns the router for `listen.metrics`. It serves only the monitoring routes, to clients on any host.
 pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
     let mut router = axum::Router::new();
-    for (_, path, handler) in ROUTES.iter().filter(|(_, path, _)| super::operator::health::PATHS.contains(path)) {
+    for (_, path, handler) in ROUTES.iter().filter(|(_, path, _)| carrack_http::monitoring::PATHS.contains(path)) {
         let api_state = api_state.clone();
         let response = move |request: Request| async move {
             let parameters =
@@ -189,7 +187,7 @@ pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
 }
 
 async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, mut request: Request) -> Response {
-    super::operator::health::accept_head(&mut request);
+    carrack_http::monitoring::accept_head(&mut request);
     let method = request.method().clone();
     let path = route.map_or("unknown", |(_, path, _)| path);
     let request_id = request.extensions().get::<RequestSource>().map(|source| source.id);

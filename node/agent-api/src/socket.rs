@@ -32,6 +32,7 @@ use carrack_base::{
     log,
     open_files::FdQuota,
 };
+use carrack_http::grpc::server_without_timeout;
 use carrack_proto::{
     catalog::discovery_server::DiscoveryServer, envoy_auth::authorization_server::AuthorizationServer,
     envoy_endpoints::endpoint_discovery_service_server::EndpointDiscoveryServiceServer,
@@ -60,7 +61,7 @@ pub use self::{
     ext_authz::PORT_KEY,
     sds::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS, ROOTS_BY_DOMAIN},
 };
-use super::{grpc::host_server, http::agent_api::AgentApiState};
+use crate::http::AgentApiState;
 
 /// Maximum size of an SDS, discovery or authorization request. An authorization request from Envoy includes the HTTP
 /// headers and the client's certificate chain.
@@ -120,7 +121,7 @@ impl Socket {
             .add_service(endpoints.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(authorization.max_decoding_message_size(REQUEST_BYTES_MAX));
 
-        let serving = host_server().add_routes(routes).serve_with_incoming(accept(listener));
+        let serving = server_without_timeout().add_routes(routes).serve_with_incoming(accept(listener));
         tokio::select! {
             () = identities.callers.maintain_sidecar_login() => {}
             served = serving => if let Err(error) = served {

@@ -15,9 +15,9 @@ use carrack_authority::{
 };
 use carrack_base::{
     jitter,
-    keys::{secret::KeyFactory, server_keys::ServerCredential},
+    keys::secret::KeyFactory,
     log,
-    tls::identity::ServerIdentity,
+    tls::identity::{ServerCredential, ServerIdentity},
 };
 use carrack_ports::{Entropy, error_chain::format_chain};
 use tokio::{

@@ -18,9 +18,9 @@ use carrack_base::{
     data_directory::{DataDirectoryError, OpenStorageBackend, StorageBackend},
     keys::{
         secret::{KeyError, KeyFactory, SecretKey},
-        server_keys::ServerCredential,
         store::{KeySlot, KeyStore, KeyStoreError},
     },
+    tls::identity::ServerCredential,
 };
 use carrack_ports::Files;
 use carrack_proto::stored::{self, DecodeError, Kind, Schema};

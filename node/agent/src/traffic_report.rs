@@ -23,6 +23,8 @@ use crate::{live_traffic::LiveTraffic, server_connection::ServerLink};
 const REPORT_BYTES_MAX: usize = 60 << 10;
 /// The share of the live traffic in one report. Further samples follow in their own reports.
 const SAMPLES_BYTES_TARGET: usize = 16 << 10;
+/// These fit in the room above [`REPORT_BYTES_MAX`].
+const DROPPED_NAMESPACES_MAX: usize = 32;
 /// The size of one flow in a report, without its strings.
 const FLOW_BYTES: usize = 40;
 /// A report that is later than this has a gap instead of its counts.
@@ -69,8 +71,16 @@ async fn send_reports(link: &ServerLink, traffic: &Traffic, counts: &mut Vec<(Pa
     let first = first_samples(counts);
     let samples = mesh::encode(&first);
     let flows = take_flows(traffic, REPORT_BYTES_MAX.saturating_sub(encoded_ports.len() + samples.len()));
+    let dropped = traffic.take_dropped(DROPPED_NAMESPACES_MAX);
 
-    if let Err(status) = send(link, agent::Traffic { ports: encoded_ports, samples, ..traffic_to_wire(&flows) }).await {
+    let message = agent::Traffic {
+        ports: encoded_ports,
+        samples,
+        dropped_namespaces: dropped.clone(),
+        ..traffic_to_wire(&flows)
+    };
+    if let Err(status) = send(link, message).await {
+        dropped.iter().for_each(|namespace| traffic.note_dropped(namespace));
         flows.into_iter().for_each(|flow| traffic.add(flow));
         ports.into_iter().for_each(|ports| traffic.add_ports(ports));
         return Err(status);

@@ -11,24 +11,26 @@ use axum::{
     routing::{any, post},
 };
 use carrack_base::{jwt::printable, log};
+use carrack_http::request::{
+    body,
+    source::{RequestSource, new_request_id},
+};
 use carrack_server::{
     acme::{
         self, AcmeBody, AcmeCall, AcmeResponse, PEER_FINALIZE_PATH, PEER_NONCE_PATH, PREFIX,
         problem::{Problem, ProblemType},
     },
-    audit::trail::{RequestSource, new_request_id},
     context::ServerContext,
+    keys::AcmeKey,
 };
 use serde_json::json;
-
-use crate::http::request::body;
 
 const REPLAY_NONCE: HeaderName = HeaderName::from_static("replay-nonce");
 const JOSE: &str = "application/jose+json";
 
-pub(crate) fn mount(router: Router, context: &Arc<ServerContext>) -> Router {
+pub(crate) fn mount(router: Router, context: &Arc<ServerContext>, key: AcmeKey) -> Router {
     let context = context.clone();
-    router.route("/acme/{*path}", any(move |request: Request| respond(context.clone(), request)))
+    router.route("/acme/{*path}", any(move |request: Request| respond(context.clone(), key.clone(), request)))
 }
 
 pub(crate) fn mount_for_peers(router: Router, context: &Arc<ServerContext>) -> Router {
@@ -60,7 +62,7 @@ fn base_url(context: &ServerContext, request: &Request) -> Result<String, Proble
     }
 }
 
-async fn handle(context: &ServerContext, base: &str, request: Request) -> Result<AcmeResponse, Problem> {
+async fn handle(context: &ServerContext, key: &AcmeKey, base: &str, request: Request) -> Result<AcmeResponse, Problem> {
     let (mut parts, body) = request.into_parts();
     let body = body::read(body, &parts.headers, body::BODY_BYTES_MAX).await;
     let body = body.map_err(|error| ProblemType::Malformed.with(&error).status(error.status_and_code().0.as_u16()))?;
@@ -75,13 +77,13 @@ async fn handle(context: &ServerContext, base: &str, request: Request) -> Result
     let unknown_source = || RequestSource { id: new_request_id(&*context.entropy), address: None, via: None };
     let source = parts.extensions.remove().unwrap_or_else(unknown_source);
     let path = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();
-    acme::handle(context, AcmeCall { base, method: parts.method.as_str(), path, body: &body, source }).await
+    acme::handle(context, key, AcmeCall { base, method: parts.method.as_str(), path, body: &body, source }).await
 }
 
-async fn respond(context: Arc<ServerContext>, request: Request) -> Response {
+async fn respond(context: Arc<ServerContext>, key: AcmeKey, request: Request) -> Response {
     let base = base_url(&context, &request);
     let result = match &base {
-        Ok(base) => handle(&context, base, request).await,
+        Ok(base) => handle(&context, &key, base, request).await,
         Err(problem) => Err(problem.clone()),
     };
 

@@ -4,8 +4,9 @@ use std::{net::IpAddr, sync::Arc};
 
 use carrack_authority::audit::Actor;
 use carrack_base::tls::peer::PeerIdentity;
+use carrack_http::request::source::{RequestSource, new_request_id};
 use carrack_server::{
-    audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id},
+    audit::trail::{AuditAction, Refusal, RequestTrail},
     context::ServerContext,
 };
 use tonic::{Code, Request, Status};

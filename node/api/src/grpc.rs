@@ -14,6 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::middleware::{Next, from_fn};
 use carrack_authority::id::FeatureLevel;
+use carrack_http::{forwarding::message::WAN_MESSAGE_BYTES_MAX, grpc::server_without_timeout};
 use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
@@ -23,7 +24,7 @@ use carrack_proto::{
     traffic::peer_traffic_server::PeerTrafficServer,
 };
 use carrack_raft::Replica;
-use carrack_server::{context::ServerContext, federation::wan::WAN_MESSAGE_BYTES_MAX};
+use carrack_server::context::ServerContext;
 use tokio::sync::watch;
 use tonic::{
     Request, Status,
@@ -47,13 +48,6 @@ use crate::{http::ApiState, wan};
 
 /// The maximum message size. It is many times the size of a CSR with its names.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of concurrent requests on one connection.
-pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;
-/// The maximum number of streams that a client may reset before the server has accepted them (HTTP/2 Rapid Reset,
-/// CVE-2023-44487).
-pub const PENDING_RESETS_MAX: usize = 32;
-/// The HTTP/2 keep-alive interval and timeout.
-const KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// The keep-alive timeout of Raft connections, which allows for slow links.
 const RAFT_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of any request. The slowest request is a join, which waits for the leader to sign a certificate.
@@ -70,20 +64,6 @@ pub fn limited_server() -> Server {
 /// and keep-alive responses queue behind it.
 pub fn raft_server() -> Server {
     server_without_timeout().http2_keepalive_timeout(Some(RAFT_KEEP_ALIVE_TIMEOUT))
-}
-
-/// Returns a gRPC server for the agent's Unix socket. It has no request timeout, because streams stay open for as long
-/// as the client runs.
-pub fn host_server() -> Server {
-    server_without_timeout()
-}
-
-fn server_without_timeout() -> Server {
-    Server::builder()
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        .http2_keepalive_interval(Some(KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE))
 }
 
 /// Returns the services of the gRPC listener.

@@ -2,12 +2,10 @@
 //! Monitoring routes need neither a token nor a quorum.
 
 pub(crate) mod acl;
-pub mod agent_api;
 pub mod ca;
 mod catalog;
 mod dispatch;
 mod embedded_agent;
-pub mod error;
 pub(crate) mod forwarding;
 mod import;
 pub(crate) mod intention;
@@ -17,19 +15,16 @@ pub mod openapi;
 pub(crate) mod operator;
 mod query;
 pub mod request;
-pub mod response;
 pub mod routes;
-pub mod serve;
 pub mod starting;
 mod state;
-pub mod unsupported;
 mod vault;
 
 use std::sync::Arc;
 
 pub use self::{
-    ca::leaves::parse_decimal_serial,
     operator::agents::AGENTS_LISTED_MAX,
+    routes::keys::RouteKeys,
     state::{ApiState, Listener},
 };
 
@@ -37,7 +32,7 @@ pub use self::{
 pub fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Router {
     let router = dispatch::router(api_state, listener);
     match listener {
-        Listener::Https => crate::acme::mount(router, &api_state.context),
+        Listener::Https => routes::keys::mount_acme(router, api_state),
         Listener::Peers => crate::acme::mount_for_peers(router, &api_state.context),
         _ => router,
     }

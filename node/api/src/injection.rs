@@ -14,11 +14,11 @@ use axum::{
     routing::post,
 };
 use carrack_base::log;
+use carrack_http::error::{HttpError, UnreadBody};
 use carrack_inject::{Settings, admission};
 use carrack_server::context::ServerContext;
 
 use self::uploads::UploadLimiter;
-use crate::http::error::{HttpError, UnreadBody};
 
 const PATH: &str = "/v1/carrack/inject";
 const TRANSPARENT_PATH: &str = "/v1/carrack/inject/transparent";

@@ -1,14 +1,13 @@
-//! The client-facing APIs: HTTP, gRPC, ACME, the agent's socket and the CA protocols of other service meshes. Untrusted
-//! input is parsed into validated types here, before any other code uses it.
+//! A server's APIs: HTTP, gRPC, ACME and the CA protocols of other service meshes. Untrusted input is
+//! parsed into validated types here, before any other code uses it.
 //!
 //! # Where to start
 //!
 //! - [`http`] is the Consul-compatible HTTP API. `http::routes` lists every route with its permission and handler.
 //!   `http::dispatch` checks the caller and calls the handler, which reads the state and proposes commands through a
-//!   `RequestContext`. An agent serves the smaller table in `http::agent_api`, and forwards other requests to a server.
+//!   `RequestContext`.
 //! - [`grpc`] serves joins, the agents' subscription streams, and requests for leaf certificates.
 //! - [`wan`] serves the servers of other datacenters.
-//! - [`socket`] is the agent's Unix socket, with the SPIFFE Workload API and Envoy's SDS and external authorization.
 //! - [`mesh_ca`] issues certificates to Istio and Linkerd proxies.
 //! - [`injection`] is the Kubernetes admission webhook that adds sidecars to pods.
 
@@ -18,6 +17,4 @@ pub mod grpc;
 pub mod http;
 pub mod injection;
 pub mod mesh_ca;
-mod rpcs;
-pub mod socket;
 pub mod wan;

@@ -13,15 +13,16 @@ use carrack_authority::{
     issuance::{HolderId, Review, SLOT_BYTES_MAX},
     spiffe::{Identity, Name},
 };
-use carrack_base::log;
+use carrack_base::{jwt::platform_token::TOKEN_BYTES_MAX, log};
+use carrack_http::request::source::{RequestSource, new_request_id};
 use carrack_integrations::auth::kubernetes::{
-    BoundPod, KubernetesError, TOKEN_BYTES_MAX,
+    BoundPod, KubernetesError,
     account::{Account, is_object_name},
     mesh::Mesh,
     settings::Settings,
 };
 use carrack_server::{
-    audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id},
+    audit::trail::{Refusal, RequestTrail},
     context::ServerContext,
     issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
 };

@@ -6,6 +6,7 @@
 mod callers;
 mod crls;
 mod forwarded_requests;
+pub(crate) mod peer;
 pub(crate) mod quotas;
 mod reports;
 mod revocations;
@@ -23,16 +24,16 @@ use carrack_authority::{
     roots::{mesh::ProxyAnnouncement, partners::BundleHost},
     x509::ServerId,
 };
-use carrack_base::{
-    log,
-    tls::wan_port::{PeerDatacenter, attach_peer_datacenter},
-};
+use carrack_base::log;
 use carrack_federation::{
     IssuerSigner, Log,
     ports::IssuerSigningRequest,
-    primary::{
-        PrimaryError, {self},
-    },
+    primary::{self, PrimaryError},
+};
+use carrack_http::{
+    forwarding::message::WAN_MESSAGE_BYTES_MAX,
+    grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX},
+    rpcs::RpcStream,
 };
 use carrack_proto::{
     convert::{
@@ -51,21 +52,14 @@ use carrack_proto::{
         UploadCrlResponse, wan_server,
     },
 };
-use carrack_server::{
-    cluster::rollback::PendingRollback,
-    context::ServerContext,
-    federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX},
-};
+use carrack_server::{cluster::rollback::PendingRollback, context::ServerContext, federation::wan::ReplicaLog};
 use futures::StreamExt;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
 use self::{callers::wan_rpcs, quotas::DatacenterQuotas};
 pub use self::{forwarded_requests::forwarded_request_service, reports::reports};
-use crate::{
-    grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX},
-    rpcs::RpcStream,
-};
+use crate::wan::peer::{PeerDatacenter, attach_peer_datacenter};
 
 /// Maximum size of a request from another datacenter. It fits a forwarded client request with the largest body, path
 /// and headers that the HTTP API accepts. This memory is allocated before any quota is checked.

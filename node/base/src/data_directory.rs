@@ -14,7 +14,6 @@ use std::{
 
 use carrack_authority::{cluster::formation::Commitment, id::StoreId};
 use carrack_ports::Files;
-use carrack_raft::OpenEngine;
 use uuid::Uuid;
 
 pub use self::{
@@ -24,7 +23,7 @@ pub use self::{
 };
 use crate::{
     input_file::{decode, read_bytes_from, read_text_blocking},
-    keys::store::{KeySlot, KeyStore, KeyStoreError},
+    keys::store::KeySlot,
 };
 
 const IDENTITY: &str = "identity.toml";
@@ -213,14 +212,9 @@ impl DataDirectory {
         &self.root
     }
 
-    /// Opens the key store.
-    pub fn keys(&self) -> Result<Arc<dyn KeyStore>, KeyStoreError> {
-        self.backend.keys()
-    }
-
-    /// Returns a function that opens the Raft log's storage engine.
-    pub fn log(&self) -> OpenEngine {
-        self.backend.log()
+    /// Returns the path of the Raft log's storage engine.
+    pub fn log_path(&self) -> PathBuf {
+        self.root.join(LOG)
     }
 
     /// Opens the snapshot directory, which also holds the high-water file.

@@ -6,6 +6,7 @@ pub mod document;
 pub mod flattened;
 pub mod jwk;
 pub mod key_set;
+pub mod platform_token;
 pub mod svid;
 pub mod token;
 pub mod verifying_key;

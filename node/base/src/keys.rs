@@ -1,14 +1,10 @@
-//! Generates, stores and seals (encrypts) private keys, and signs with them. No other module holds private key bytes,
-//! and this module never transmits them.
+//! Generates and stores private keys, and signs with them. This module never transmits them. `carrack_keys` builds a
+//! server's keys on it.
 
 pub mod aws_lc;
-pub mod pool;
 pub mod public;
-pub mod sealed_text;
-pub mod sealing;
+pub mod recipient;
 pub mod secret;
-pub mod serial;
-pub mod server_keys;
 pub mod signer;
 pub mod store;
 pub mod token_secrets;

@@ -21,6 +21,7 @@ pub mod grpc_probe;
 pub mod http_date;
 pub mod http_probe;
 pub mod http_proxy;
+pub mod identifiers;
 pub mod input_file;
 pub mod jitter;
 pub mod json_body;

@@ -12,7 +12,11 @@ pub use crate::{log_debug as debug, log_error as error, log_info as info, log_wa
 /// Maximum length of a log target, twice the longest current module path. A longer target is a compile error.
 const TARGET_BYTES_MAX: usize = 128;
 /// Maps the start of a module path to the prefix that replaces it in log targets. The first matching row applies.
-const TARGET_PREFIXES: [(&str, &str); 12] = [
+const TARGET_PREFIXES: [(&str, &str); 16] = [
+    ("carrack_agent_api", "carrack::api"),
+    ("carrack_http", "carrack::api::http"),
+    ("carrack_keys", "carrack::keys"),
+    ("carrack_cli", "carrack::cli"),
     ("carrack_api", "carrack::api"),
     ("carrack_startup", "carrack::startup"),
     ("carrack_base", "carrack"),
@@ -103,6 +107,6 @@ mod tests {
         assert_eq!(Target::for_module("carrack_server::crl::sync").as_str(), "carrack::server::crl::sync");
         assert_eq!(Target::for_module("carrack_agent::leaf_cache").as_str(), "carrack::agent::leaf_cache");
         assert_eq!(Target::for_module("carrack_proxy::gateway").as_str(), "carrack::proxy::gateway");
-        assert_eq!(Target::for_module("carrack_api::http::serve").as_str(), "carrack::api::http::serve");
+        assert_eq!(Target::for_module("carrack_http::serve").as_str(), "carrack::api::http::serve");
     }
 }

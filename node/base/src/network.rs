@@ -2,10 +2,7 @@
 
 pub mod http_client;
 pub mod lookup;
-pub mod nftables;
 pub mod race;
-pub mod relay;
-mod send_queue;
 
 use std::{
     io,
@@ -86,7 +83,7 @@ impl Listen for TcpListener {
 }
 
 /// `[::]` also works on a kernel without IPv6, so one command line suits the pods of every cluster.
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let lacks_ipv6 = |error: &io::Error| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT);
 
     match bind_exactly(address) {
@@ -107,7 +104,7 @@ fn bind_exactly(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Sets `TCP_NODELAY`. With Nagle's algorithm, a small request would wait for the ACK of the previous one.
-fn enable_nodelay(stream: &TcpStream) {
+pub fn enable_nodelay(stream: &TcpStream) {
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%error, "cannot set TCP_NODELAY; the connection works, but may have higher latency");
     }

@@ -5,7 +5,8 @@
 //! Start reading at [`acceptor`] for incoming connections, and at [`dialer`] or [`client`] for outgoing ones. A server
 //! presents its [`identity`], and verifies its peers against [`trust`] or [`wan_trust`].
 //!
-//! Architecture Invariant: rustls types do not leave this module, and no setting disables verification of a carrack peer.
+//! Architecture Invariant: rustls types leave this module only for the proxy's `tls` module, and no setting disables
+//! verification of a carrack peer.
 
 pub mod acceptor;
 mod agent_key;
@@ -13,28 +14,23 @@ pub mod any_server;
 pub mod bundle_endpoint;
 pub mod channel_binding;
 pub mod client;
-pub mod client_hello;
 pub mod clock;
-mod config;
+pub mod config;
 pub mod connection;
 mod connection_limits;
 pub mod dialer;
 pub mod error;
 pub mod health_check;
 pub mod identity;
-pub mod mesh;
 pub mod peer;
-mod peer_policy;
-pub mod raft_port;
+pub mod peer_policy;
 pub mod revocable_connection;
-pub mod server_name;
 pub mod tap;
 #[cfg(test)]
 mod testing;
 pub mod trust;
 mod verifier;
 pub mod wan_dialer;
-pub mod wan_port;
 pub mod wan_trust;
 mod wan_verifier;
 pub mod workload;

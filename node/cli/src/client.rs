@@ -3,8 +3,8 @@
 
 pub mod connection;
 mod credential_files;
-pub(crate) mod login_file;
-pub(crate) mod saved_login;
+pub mod login_file;
+pub mod saved_login;
 mod server_name;
 
 use std::{
@@ -34,14 +34,14 @@ use super::{
     files,
     output::Output,
 };
-use crate::cli::{access::namespace::scope::NamespaceSelection, certificates::leaf::inspect::NOT_PEM};
+use crate::{files::NOT_PEM, namespace::NamespaceSelection};
 
 /// Time limit for transferring and processing a backup of the maximum size.
-pub(super) const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);
+pub const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long to wait for the reason why an upload has failed.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait of a blocking query. Load balancers end a request without a response after 15 to 60 s by default.
-pub(super) const BLOCKING_WAIT: Duration = Duration::from_secs(12);
+pub const BLOCKING_WAIT: Duration = Duration::from_secs(12);
 /// Maximum number of entries that are collected from the pages of a list.
 const LIST_ENTRIES_MAX: usize = 1_000_000;
 
@@ -300,7 +300,7 @@ impl Client {
 }
 
 /// Splits a page of at most `page_size` entries. The cursor is a field of a full page's last entry.
-pub(super) fn split_page<T>(page_size: usize, cursor: fn(&T) -> String) -> impl Fn(Vec<T>) -> (Vec<T>, Option<String>) {
+pub fn split_page<T>(page_size: usize, cursor: fn(&T) -> String) -> impl Fn(Vec<T>) -> (Vec<T>, Option<String>) {
     move |page| {
         let next = page.get(page_size - 1).map(cursor);
         (page, next)

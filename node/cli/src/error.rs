@@ -1,14 +1,14 @@
 //! CLI errors. Each is printed with what failed, its chain of causes, and advice on what to do next.
 
-pub(crate) mod redaction;
-pub(crate) mod token_path;
+pub mod redaction;
+pub mod token_path;
 
-use std::{error::Error, io, path::PathBuf};
+use std::{error::Error, fmt, io, path::PathBuf};
 
 use carrack_agent::server_connection::AgentRejected;
+use carrack_agent_api::agent::AgentStartError;
 use carrack_base::{
     config::ConfigError,
-    data_directory::DataDirectoryError,
     keys::secret::KeyError,
     terminal_text::{escape_json, multi_line, single_line, with_indentation},
 };
@@ -19,14 +19,9 @@ use carrack_client::{
     },
     error_reason::ErrorReason,
 };
-use carrack_inject::manifest::ManifestError;
 use carrack_ports::error_chain::{find_cause, format_chain, readable_message};
 use carrack_proxy::{DeregisterError, ProxyError};
-use carrack_server::backup::error::BackupError;
-use carrack_startup::{AgentStartError, GatewayStartError, RecoverError, StartError};
 use serde_json::json;
-
-use super::{access::login::SignInError, dev::DevError};
 
 /// An error that makes a command fail.
 #[derive(Debug, thiserror::Error)]
@@ -59,10 +54,6 @@ pub enum CliError {
     NotReadyForStrictMode(String),
     #[error(transparent)]
     Deregister(DeregisterError),
-    #[error(transparent)]
-    Gateway(#[from] GatewayStartError),
-    #[error(transparent)]
-    SignIn(#[from] SignInError),
     /// The request got no response.
     #[error("no response from the server at {address} to {request}")]
     Unreachable {
@@ -117,30 +108,17 @@ pub enum CliError {
         /// Advice on what to do next.
         next: String,
     },
-    /// A backup failed verification.
-    #[error("cannot use {what}")]
-    Backup {
-        /// The source of the backup, such as a file name.
-        what: String,
-        #[source]
-        source: Box<BackupError>,
-    },
-    /// An import from Consul failed.
+    /// An error that already says what has failed.
+    #[error(transparent)]
+    Other(AdvisedError),
+    /// An operation failed.
     #[error("{what}")]
-    Import {
+    Failed {
         what: String,
         /// The suggested next step.
         next: Option<&'static str>,
         #[source]
         source: Option<Box<dyn Error + Send + Sync>>,
-    },
-    /// `carrack inject` refused a manifest.
-    #[error("cannot inject the sidecars into {what}")]
-    Manifest {
-        /// The source of the manifest, such as a file name.
-        what: String,
-        #[source]
-        source: ManifestError,
     },
     /// A certificate or CSR is invalid.
     #[error("{what} cannot be used: {reason}")]
@@ -182,17 +160,10 @@ pub enum CliError {
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    #[error("the server failed to start")]
-    Server(#[source] Box<StartError>),
-    #[error("the datacenter was not recovered")]
-    Recover(#[source] Box<RecoverError>),
     #[error("the agent failed to start")]
     Agent(#[source] Box<AgentStartError>),
     #[error("the sidecar agent has stopped, and logs in again when it is restarted")]
     SidecarRejected(#[source] AgentRejected),
-    /// `carrack dev` failed.
-    #[error("the development environment failed")]
-    Dev(#[source] Box<DevError>),
     /// `carrack status --quiet` found problems, and has already printed them.
     #[error("the datacenter has problems")]
     Problems,
@@ -210,6 +181,25 @@ pub enum CliError {
     /// The output failed before a new secret was printed.
     #[error("the new secret was created, but it is lost because the output cannot be written")]
     SecretLost(#[source] io::Error),
+}
+
+/// An error with advice on what to do next. It has the message and the causes of `error`.
+#[derive(Debug)]
+pub struct AdvisedError {
+    error: Box<dyn Error + Send + Sync>,
+    next: Option<&'static str>,
+}
+
+impl fmt::Display for AdvisedError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)
+    }
+}
+
+impl Error for AdvisedError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        self.error.source()
+    }
 }
 
 /// The origin of a request's token, which determines the advice after a denial.
@@ -241,22 +231,20 @@ impl From<AgentStartError> for CliError {
     }
 }
 
-impl From<StartError> for CliError {
-    fn from(error: StartError) -> Self {
-        Self::Server(Box::new(error))
-    }
-}
-
-impl From<DevError> for CliError {
-    fn from(error: DevError) -> Self {
-        Self::Dev(Box::new(error))
-    }
-}
-
 impl CliError {
     /// Creates a usage error from a message and advice on how to fix it.
     pub fn usage(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self::Usage { what: what.into(), next: next.into() }
+    }
+
+    /// Creates an error that says what has failed, with `source` as its cause.
+    pub fn failed(what: impl Into<String>, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::Failed { what: what.into(), next: None, source: Some(source.into()) }
+    }
+
+    /// Wraps an error that already says what has failed.
+    pub fn other(error: impl Into<Box<dyn Error + Send + Sync>>, next: Option<&'static str>) -> Self {
+        Self::Other(AdvisedError { error: error.into(), next })
     }
 
     /// Returns the exit code: 2 for a usage error, 3 if the datacenter has problems, 0 if the object to delete did not
@@ -274,9 +262,8 @@ impl CliError {
     fn advice(&self) -> Option<String> {
         Some(match self {
             Self::Usage { next, .. } | Self::NothingToDelete { next, .. } => next.clone(),
-            Self::SignIn(error) => error.advice().into(),
             Self::SecretLost(_) => "repeat the command with --out FILE, which saves the secret in a file".into(),
-            Self::Import { next, .. } => (*next)?.into(),
+            Self::Failed { next, .. } | Self::Other(AdvisedError { next, .. }) => (*next)?.into(),
             Self::Config(_) => {
                 "correct the settings above; `carrack config validate` checks a server's settings, and `carrack \
                  config validate --agent` checks an agent's"
@@ -286,13 +273,6 @@ impl CliError {
                 let fix = token.advice().unwrap_or_else(|| "correct the token first".into());
                 format!("{fix}; a valid token supplies the default of advertise.address")
             }
-            Self::Server(error) => match &**error {
-                StartError::Data(DataDirectoryError::Io { source, .. }) => storage_advice(source)?.into(),
-                StartError::Keys { .. } | StartError::Open(_) | StartError::OwnKeys(_) => {
-                    storage_advice(find_cause(&**error)?)?.into()
-                }
-                _ => return None,
-            },
             Self::Agent(error) => match &**error {
                 AgentStartError::Directory(_) | AgentStartError::Join(_) => {
                     storage_advice(find_cause(&**error)?)?.into()
@@ -349,7 +329,7 @@ impl CliError {
 
     /// Like [`Self::report`], but applies `redact` to each message. Redaction runs before terminal sanitizing, which
     /// could alter a secret so that it no longer matches.
-    pub(super) fn redacted_report(&self, redact: impl Fn(&str) -> String) -> String {
+    pub(crate) fn redacted_report(&self, redact: impl Fn(&str) -> String) -> String {
         let kind = if matches!(self, Self::NothingToDelete { .. }) { "note" } else { "error" };
         let sanitize = match self {
             // The message has one problem per line, and each line is already sanitized.
@@ -373,7 +353,7 @@ impl CliError {
     }
 
     /// Formats the error as one line of JSON. docs/reference/commands.md describes the fields.
-    pub(super) fn json_report(&self, redact: impl Fn(&str) -> String) -> String {
+    pub(crate) fn json_report(&self, redact: impl Fn(&str) -> String) -> String {
         let code = match self {
             Self::Refused { ids, .. } => ids.code.as_deref().unwrap_or("http_error"),
             Self::Usage { .. } => "usage",
@@ -401,13 +381,13 @@ impl CliError {
     }
 
     /// Returns whether the server is unreachable, overloaded or without a leader, so that a retry can succeed.
-    pub(super) fn is_outage(&self) -> bool {
+    pub fn is_outage(&self) -> bool {
         matches!(self, Self::Unreachable { .. } | Self::Refused { status: 429 | 500.., .. })
     }
 }
 
 /// Returns advice for an I/O error in the data directory.
-fn storage_advice(error: &io::Error) -> Option<&'static str> {
+pub fn storage_advice(error: &io::Error) -> Option<&'static str> {
     match error.kind() {
         io::ErrorKind::PermissionDenied => Some(
             "run carrack as the user that owns the data directory, make the current user the owner (`chown -R`), or \
@@ -446,7 +426,7 @@ fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
 }
 
 /// Returns whether the client uses TLS and the server does not, or the reverse.
-pub(super) fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
+pub fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
     // reqwest does not expose hyper's parse errors as a type.
     matches!(find_cause(error), Some(rustls::Error::InvalidMessage(_)))
         || format_chain(error).to_ascii_lowercase().contains("invalid http ")
@@ -646,21 +626,6 @@ mod tests {
     #[test]
     fn only_a_missing_leader_gets_advice_about_the_leader() {
         assert_eq!(refusal_advice("PUT /v1/acl/token", 503, None), None);
-    }
-
-    #[test]
-    fn each_storage_failure_has_its_own_advice() {
-        for (kind, advice) in [
-            (io::ErrorKind::PermissionDenied, "chown -R"),
-            (io::ErrorKind::StorageFull, "the disk is full"),
-            (io::ErrorKind::ReadOnlyFilesystem, "mount the volume writable"),
-        ] {
-            let failure = || DataDirectoryError::Io { what: "write", path: "data".into(), source: kind.into() };
-            let agent = AgentStartError::Directory(failure().into());
-            for error in [CliError::from(StartError::Data(failure())), agent.into()] {
-                assert!(error.report().contains(advice), "{}", error.report());
-            }
-        }
     }
 
     #[test]

@@ -2,12 +2,8 @@
 //! so that no file is ever partially written.
 
 use std::{
-    fs::{
-        DirBuilder, File, OpenOptions, {self},
-    },
-    io::{
-        Write, {self},
-    },
+    fs::{self, DirBuilder, File, OpenOptions},
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
@@ -15,9 +11,7 @@ use std::{
 use carrack_authority::{
     key::Der,
     x509::{
-        chain_file::{
-            ChainFileError, {self},
-        },
+        chain_file::{self, ChainFileError},
         pem::{CERTIFICATE, encode, encode_certificates},
     },
 };
@@ -32,14 +26,14 @@ use zeroize::Zeroizing;
 use super::error::CliError;
 
 /// Maximum size of an input file. It is large enough for a bundle with hundreds of roots.
-pub(super) const FILE_BYTES_MAX: usize = 4 << 20;
+pub const FILE_BYTES_MAX: usize = 4 << 20;
 /// The ASN.1 SEQUENCE tag, the first byte of a DER certificate, CSR or key. The length bytes that follow it are not
 /// valid text.
 const SEQUENCE: u8 = 0x30;
 /// Only the owner may access keys and certificates.
-pub(super) const FILE_MODE: u32 = 0o600;
+pub const FILE_MODE: u32 = 0o600;
 /// Only the owner may access directories that a command creates.
-pub(super) const DIRECTORY_MODE: u32 = 0o700;
+pub const DIRECTORY_MODE: u32 = 0o700;
 
 /// The file name that means standard input, as in the `consul` CLI.
 pub const STANDARD_INPUT: &str = "-";
@@ -50,7 +44,7 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
 }
 
 /// Opens a file of at most `bytes_max` bytes or standard input, and passes it to `read`.
-pub(super) fn read_with<T>(
+pub fn read_with<T>(
     path: &Path,
     bytes_max: usize,
     read: impl FnOnce(&mut dyn io::Read) -> io::Result<T>,
@@ -211,6 +205,11 @@ fn write_synced(path: &Path, contents: &[u8], access: &FileAccess) -> io::Result
     file.write_all(contents)?;
     file.sync_all()
 }
+
+/// The message for malformed PEM. The parser's own error is not used because it quotes the line, which may contain a
+/// private key.
+pub const NOT_PEM: &str = "the input is not valid PEM: the BEGIN line, the contents and the END line must be on \
+    separate lines, and every block needs an END line";
 
 #[cfg(test)]
 mod tests {

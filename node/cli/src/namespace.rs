@@ -9,7 +9,7 @@ use std::{fmt, str::FromStr};
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, SpiffeId, SpiffePath};
 use carrack_client::endpoints::READ_OWN_TOKEN;
 
-use crate::cli::{client::Client, error::CliError};
+use crate::{client::Client, error::CliError};
 
 /// The namespace that `--namespace` or the environment selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl NamespaceSelection {
     }
 
     /// Returns the selected namespace, for an operation that acts on at most one. `*` is a usage error.
-    pub(crate) fn single(&self) -> Result<Option<&Name>, CliError> {
+    pub fn single(&self) -> Result<Option<&Name>, CliError> {
         match self {
             Self::Unnamed => Ok(None),
             Self::One(namespace) => Ok(Some(namespace)),
@@ -41,7 +41,7 @@ impl NamespaceSelection {
     }
 
     /// Returns the selected namespace, unless it is `default` or `*`.
-    pub(crate) fn non_default(&self) -> Option<&Name> {
+    pub fn non_default(&self) -> Option<&Name> {
         match self {
             Self::One(namespace) if !namespace.is_default() => Some(namespace),
             Self::One(_) | Self::Unnamed | Self::All => None,
@@ -81,18 +81,18 @@ impl fmt::Display for ServiceArg {
 
 impl ServiceArg {
     /// Returns the service name before the user's namespace is applied. Output file names are derived from it.
-    pub(crate) const fn unresolved(&self) -> &Name {
+    pub const fn unresolved(&self) -> &Name {
         &self.name
     }
 
     /// Returns the namespace that the user typed as part of the name, if any.
-    pub(crate) fn namespace(&self) -> Option<&str> {
+    pub fn namespace(&self) -> Option<&str> {
         self.is_qualified.then(|| self.name.namespace())
     }
 
     /// Returns the canonical name, for commands that have no token. A bare name belongs to the selected namespace, or
     /// else to `default`.
-    pub(crate) fn resolve_in(&self, selection: &NamespaceSelection) -> Result<Name, CliError> {
+    pub fn resolve_in(&self, selection: &NamespaceSelection) -> Result<Name, CliError> {
         if self.is_qualified {
             return Ok(self.name.clone());
         }
@@ -100,7 +100,7 @@ impl ServiceArg {
     }
 
     /// Returns the canonical name. A bare name belongs to the selected namespace, or else to the token's namespace.
-    pub(crate) async fn resolve(&self, client: &Client) -> Result<Name, CliError> {
+    pub async fn resolve(&self, client: &Client) -> Result<Name, CliError> {
         match client.selection() {
             NamespaceSelection::Unnamed if !self.is_qualified => Ok(self.name.within(&token_namespace(client).await?)),
             selection => self.resolve_in(&selection),
@@ -126,7 +126,7 @@ async fn token_namespace(client: &Client) -> Result<Name, CliError> {
 
 /// How human-readable output prints services of the `default` namespace. Other services always include their namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum ServiceNameFormat {
+pub enum ServiceNameFormat {
     /// Print the bare name, such as `web`. Used for users whose namespace is `default`.
     #[default]
     Bare,
@@ -136,7 +136,7 @@ pub(crate) enum ServiceNameFormat {
 
 impl ServiceNameFormat {
     /// Returns the name format for this user. Looks up the token's namespace if none was selected.
-    pub(crate) async fn for_user(client: &Client) -> Self {
+    pub async fn for_user(client: &Client) -> Self {
         let selection = client.selection();
         if selection != NamespaceSelection::Unnamed {
             return Self::for_selection(&selection);
@@ -151,7 +151,7 @@ impl ServiceNameFormat {
 
     /// Returns the name format without a token lookup, for commands that have no token or print only objects of the
     /// user's own namespace.
-    pub(crate) fn for_selection(selection: &NamespaceSelection) -> Self {
+    pub fn for_selection(selection: &NamespaceSelection) -> Self {
         if *selection == NamespaceSelection::All || selection.non_default().is_some() {
             Self::Qualified
         } else {
@@ -160,7 +160,7 @@ impl ServiceNameFormat {
     }
 
     /// Formats a canonical service name or wildcard. A SPIFFE ID is returned unchanged.
-    pub(crate) fn format(self, service: &str) -> String {
+    pub fn format(self, service: &str) -> String {
         if self == Self::Bare || service.contains('/') {
             service.to_owned()
         } else {
@@ -169,21 +169,21 @@ impl ServiceNameFormat {
     }
 
     /// Formats a name whose namespace is in a separate field. An empty namespace means `default`.
-    pub(crate) fn format_in(self, namespace: &str, name: &str) -> String {
+    pub fn format_in(self, namespace: &str, name: &str) -> String {
         if matches!(namespace, "" | DEFAULT_NAMESPACE) { self.format(name) } else { format!("{namespace}/{name}") }
     }
 }
 
 /// Returns whether a canonical service name is in the selected namespace. Always true if no single namespace is
 /// selected.
-pub(crate) fn is_in_selected_namespace(service: &str, client: &Client) -> bool {
+pub fn is_in_selected_namespace(service: &str, client: &Client) -> bool {
     let service_namespace = service.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace);
     client.listed_namespace().is_none_or(|namespace| namespace.as_str() == service_namespace)
 }
 
 /// Like [`is_in_selected_namespace`], for the identity in a certificate. Identities that are not services count as
 /// `default`.
-pub(crate) fn is_identity_in_selected_namespace(identity: &str, client: &Client) -> bool {
+pub fn is_identity_in_selected_namespace(identity: &str, client: &Client) -> bool {
     match identity.parse() {
         Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => {
             is_in_selected_namespace(service.as_str(), client)
@@ -193,7 +193,7 @@ pub(crate) fn is_identity_in_selected_namespace(identity: &str, client: &Client)
 }
 
 /// Returns the error for an object that was specified by ID and is outside the selected namespace.
-pub(crate) fn outside_namespace(object: &str, client: &Client) -> CliError {
+pub fn outside_namespace(object: &str, client: &Client) -> CliError {
     let namespace = client.listed_namespace().unwrap_or_else(Name::default_namespace);
     CliError::usage(
         format!("nothing was changed: {object} is not in the namespace `{namespace}`"),

@@ -4,13 +4,11 @@
 //! A failed write does not interrupt a command, which may be between two steps of a procedure. The remaining output is
 //! discarded, and `Output::finish` reports the failure afterwards.
 
-pub(crate) mod field;
+pub mod field;
 pub mod secret_file;
-pub(crate) mod table;
+pub mod table;
 
-use std::io::{
-    Write, {self},
-};
+use std::io::{self, Write};
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_base::terminal_text::{escape_json, multi_line, with_continuation_marks};
@@ -133,11 +131,11 @@ impl<'a> Output<'a> {
         Self { format, field, ..self }
     }
 
-    pub(crate) fn set_secret_file(&mut self, secret_file: Option<SecretFile>) {
+    pub fn set_secret_file(&mut self, secret_file: Option<SecretFile>) {
         self.secret_file = secret_file;
     }
 
-    pub(crate) const fn has_secret_file(&self) -> bool {
+    pub const fn has_secret_file(&self) -> bool {
         self.secret_file.is_some()
     }
 
@@ -145,7 +143,7 @@ impl<'a> Output<'a> {
     /// Returns `None` without that flag, in which case the caller prints the secret.
     ///
     /// If the write fails, prints the secret, because the server will not return it again.
-    pub(crate) fn save_secret(&mut self, secret: &str) -> Result<Option<String>, CliError> {
+    pub fn save_secret(&mut self, secret: &str) -> Result<Option<String>, CliError> {
         let Some(file) = &self.secret_file else {
             self.expect_secret(secret);
             return Ok(None);
@@ -160,18 +158,18 @@ impl<'a> Output<'a> {
     }
 
     /// Fails the command if the output is closed before this new secret has been printed.
-    pub(crate) fn expect_secret(&mut self, secret: &str) {
+    pub fn expect_secret(&mut self, secret: &str) {
         self.undelivered_secret = Some(Zeroizing::new(secret.to_owned()));
     }
 
     /// Stops the command after a failed write. Only for a read-only stream that could otherwise run forever.
-    pub(crate) const fn stop_on_write_error(&mut self) {
+    pub const fn stop_on_write_error(&mut self) {
         self.stops_on_write_error = true;
     }
 
     /// Flushes the output, and combines the command's result with a failed write. The command's own error takes
     /// precedence.
-    pub(crate) fn finish(mut self, outcome: Result<(), CliError>) -> Result<(), CliError> {
+    pub fn finish(mut self, outcome: Result<(), CliError>) -> Result<(), CliError> {
         let flushed = self.flush();
         let error = match (outcome.and(flushed), self.write_error) {
             (Ok(()), None) => return Ok(()),

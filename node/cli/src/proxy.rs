@@ -1,7 +1,5 @@
 //! `carrack proxy`: runs the built-in mTLS sidecar proxy for one service.
 
-pub mod envoy;
-pub mod gateway;
 pub mod mesh_args;
 pub mod transparent;
 
@@ -15,23 +13,31 @@ use std::{
 };
 
 use carrack_authority::{spiffe::Name, text::duration};
-use carrack_base::{local_sockets::UnixSockets, telemetry::hardening::harden_process};
+use carrack_base::{
+    config::{LogFormat, LogSettings},
+    local_sockets::UnixSockets,
+    log,
+    open_files::OpenFileLimit,
+    telemetry::hardening::harden_process,
+};
 use carrack_proxy::{
-    CheckUrl, DeregisterError, FollowPod, HttpOptions, ProxyOptions, RegistrationOptions, RegistrationSelector,
-    Remotes, UpstreamTarget,
+    CheckUrl, DeregisterError, FollowPod, HttpOptions, MonitoringServer, Proxy, ProxyOptions, ProxyPorts,
+    RegistrationOptions, RegistrationSelector, Remotes, UpstreamTarget,
 };
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
 use self::{mesh_args::MeshArgs, transparent::TransparentArgs};
 use super::{
-    agent::settings::parse_assignment,
-    block_on,
     error::CliError,
     output::{Format, Output, visible},
-    server::run,
 };
-use crate::cli::access::namespace::scope::{NamespaceSelection, ServiceArg, ServiceNameFormat};
+use crate::{
+    namespace::{NamespaceSelection, ServiceArg, ServiceNameFormat},
+    process::{block_on, runtime_with_threads, setup, start_logs},
+    settings::parse_assignment,
+    signals::{ReloadSignal, ShutdownSignals},
+};
 
 /// The arguments of `carrack proxy`.
 #[derive(Clone, Debug, Args)]
@@ -100,7 +106,7 @@ pub struct ProxyArgs {
 }
 
 impl ProxyArgs {
-    pub(super) fn run(
+    pub fn run(
         &self,
         selection: &NamespaceSelection,
         environment: &BTreeMap<String, String>,
@@ -117,7 +123,7 @@ impl ProxyArgs {
             self.mesh.hint_at_bare_upstreams(service, selection, output);
         }
 
-        run::proxy(&options, self.listen_metrics, self.drain_timeout, self.threads, &mut |service| {
+        run_until_shutdown(&options, self.listen_metrics, self.drain_timeout, self.threads, &mut |service| {
             // Without --service, the namespace is known only after the agent has sent the certificate.
             if options.service.is_none() {
                 self.mesh.hint_at_bare_upstreams(service, selection, output);
@@ -267,4 +273,46 @@ fn announce_proxy(
         writeln!(output, "{} => {target} {}", upstream.listen, groups.collect::<Vec<_>>().join(", then "))?;
     }
     output.flush()
+}
+
+/// Runs a service's sidecar proxy until SIGINT or SIGTERM.
+fn run_until_shutdown(
+    options: &ProxyOptions,
+    monitoring_address: Option<SocketAddr>,
+    drain_timeout: Duration,
+    threads: Option<NonZeroU8>,
+    on_ready: &mut (dyn FnMut(&Name) -> std::io::Result<()> + Send),
+) -> Result<(), CliError> {
+    start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
+    harden_process();
+    OpenFileLimit::raise();
+
+    let runtime = runtime_with_threads(threads)?;
+    let result = runtime.block_on(async {
+        // The proxy has nothing to reload, but SIGHUP must not terminate it.
+        let _reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        let mut shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+
+        let mut proxy = Proxy::new(options.clone(), ProxyPorts::for_host());
+        let _monitoring =
+            MonitoringServer::start(monitoring_address, proxy.monitoring_router()).await.map_err(CliError::Proxy)?;
+        let service = tokio::select! {
+            started = proxy.start() => started.map_err(CliError::Proxy)?,
+            () = shutdown.recv() => return Ok(()),
+        };
+        let written = on_ready(&service);
+
+        shutdown.recv().await;
+        log::info!("stopping");
+        tokio::select! {
+            () = proxy.drain(drain_timeout) => {}
+            () = shutdown.recv_interrupt() => {}
+        }
+
+        written.map_err(|source| setup("standard output", source))
+    });
+
+    // Dropping the runtime would wait for a DNS lookup that hangs.
+    runtime.shutdown_background();
+    result
 }

@@ -133,3 +133,9 @@ fn values_from_matches(
     };
     keys.filter_map(|(_, key)| Some((key.name, value(key)?))).collect()
 }
+
+/// Parses the value of a flag such as `NAME=VALUE`.
+pub fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
+    Ok((name.into(), value.into()))
+}

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use carrack_base::{
     config::{ConfigError, LoadedConfig, LogSettings},
-    file_worker,
+    file_worker, log,
     telemetry::logs,
 };
 use carrack_ports::error_chain::format_chain;
@@ -16,10 +16,10 @@ use super::systemd;
 const RELOADABLE_SETTING: &str = "log.level";
 
 /// The configuration that the process started with, and the function that reloads it.
-pub(crate) struct ConfigReloader<C> {
-    pub(crate) started: LoadedConfig<C>,
-    pub(crate) read: Arc<dyn Fn() -> Result<LoadedConfig<C>, ConfigError> + Send + Sync>,
-    pub(crate) log: fn(&C) -> &LogSettings,
+pub struct ConfigReloader<C> {
+    pub started: LoadedConfig<C>,
+    pub read: Arc<dyn Fn() -> Result<LoadedConfig<C>, ConfigError> + Send + Sync>,
+    pub log: fn(&C) -> &LogSettings,
 }
 
 impl<C: Send + 'static> ConfigReloader<C> {
@@ -35,31 +35,31 @@ impl<C: Send + 'static> ConfigReloader<C> {
         let loaded = match self.read_on_worker().await {
             Ok(loaded) => loaded,
             Err(error) => {
-                tracing::error!(error = %format_chain(&error), "SIGHUP: the configuration cannot be read; keeping the current settings");
+                log::error!(error = %format_chain(&error), "SIGHUP: the configuration cannot be read; keeping the current settings");
                 return None;
             }
         };
 
         for warning in loaded.warnings.iter().filter(|warning| !self.started.warnings.contains(warning)) {
-            tracing::warn!("{warning}");
+            log::warn!("{warning}");
         }
 
         let level = &(self.log)(&loaded.config).level;
         match std::env::var(logs::FILTER_VARIABLE) {
             Ok(level) if !level.trim().is_empty() => {
-                tracing::info!(%level, "SIGHUP: reloaded the configuration; {} overrides the log level", logs::FILTER_VARIABLE)
+                log::info!(%level, "SIGHUP: reloaded the configuration; {} overrides the log level", logs::FILTER_VARIABLE)
             }
             _ => match logs::set_level(level) {
-                Ok(()) => tracing::info!(%level, "SIGHUP: reloaded the configuration"),
+                Ok(()) => log::info!(%level, "SIGHUP: reloaded the configuration"),
                 Err(error) => {
-                    tracing::error!(error = %format_chain(&error), "SIGHUP: failed to change the log level; keeping the current one")
+                    log::error!(error = %format_chain(&error), "SIGHUP: failed to change the log level; keeping the current one")
                 }
             },
         }
         let changed = self.started.changed(&loaded);
         let need_restart: Vec<&str> = changed.into_iter().filter(|name| *name != RELOADABLE_SETTING).collect();
         if !need_restart.is_empty() {
-            tracing::warn!(
+            log::warn!(
                 settings = need_restart.join(", "),
                 "these settings have changed, but take effect only after a restart"
             );
@@ -69,22 +69,22 @@ impl<C: Send + 'static> ConfigReloader<C> {
 }
 
 /// The SIGHUP handler. Once it is installed, SIGHUP no longer terminates the process.
-pub(crate) struct ReloadSignal(Signal);
+pub struct ReloadSignal(Signal);
 
 /// The SIGINT and SIGTERM handlers for graceful shutdown. Install them before announcing that the process is ready, or
 /// a signal sent right after the announcement could be missed.
-pub(crate) struct ShutdownSignals {
+pub struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl ShutdownSignals {
-    pub(crate) fn new() -> std::io::Result<Self> {
+    pub fn new() -> std::io::Result<Self> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
     /// Waits for SIGINT or SIGTERM.
-    pub(crate) async fn recv(&mut self) {
+    pub async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -98,13 +98,13 @@ impl ShutdownSignals {
 }
 
 impl ReloadSignal {
-    pub(crate) fn new() -> std::io::Result<Self> {
+    pub fn new() -> std::io::Result<Self> {
         signal(SignalKind::hangup()).map(Self)
     }
 
     /// Reloads the configuration and calls `reload_files` on each SIGHUP, until SIGINT or SIGTERM arrives. The
     /// function receives the new configuration, unless that is invalid.
-    pub(crate) async fn reload_until_shutdown<C: Send + 'static>(
+    pub async fn reload_until_shutdown<C: Send + 'static>(
         self,
         shutdown: ShutdownSignals,
         reloader: &ConfigReloader<C>,
@@ -115,7 +115,7 @@ impl ReloadSignal {
     }
 
     /// Calls `reload` on each SIGHUP, until SIGINT or SIGTERM arrives.
-    pub(crate) async fn call_until_shutdown(mut self, mut shutdown: ShutdownSignals, reload: impl AsyncFn()) {
+    pub async fn call_until_shutdown(mut self, mut shutdown: ShutdownSignals, reload: impl AsyncFn()) {
         loop {
             let next_reload = async {
                 self.0.recv().await;

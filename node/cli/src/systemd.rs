@@ -9,26 +9,26 @@ use std::{
     time::Duration,
 };
 
-use carrack_base::terminal_text::single_line;
+use carrack_base::{log, terminal_text::single_line};
 
 /// Reports that the process has started or reloaded, with a line for `systemctl status`.
-pub(crate) fn ready(status: &str) {
+pub fn ready(status: &str) {
     notify(&format!("READY=1\nSTATUS={}", single_line(status)));
 }
 
 /// Runs `reload`, and reports its start and end.
-pub(crate) async fn reloading(reload: impl Future<Output = ()>) {
+pub async fn reloading(reload: impl Future<Output = ()>) {
     notify("RELOADING=1");
     reload.await;
     notify("READY=1");
 }
 
-pub(crate) fn stopping() {
+pub fn stopping() {
     notify("STOPPING=1");
 }
 
 /// Pings the watchdog from the async runtime, so that systemd restarts a process whose runtime is stuck.
-pub(crate) fn start_watchdog() {
+pub fn start_watchdog() {
     let is_for_this_process = env::var("WATCHDOG_PID").map_or(true, |pid| pid == std::process::id().to_string());
     let timeout = env::var("WATCHDOG_USEC").ok().and_then(|text| text.parse().ok()).map(Duration::from_micros);
     let Some(timeout) = timeout.filter(|timeout| is_for_this_process && !timeout.is_zero()) else { return };
@@ -44,7 +44,7 @@ pub(crate) fn start_watchdog() {
 fn notify(message: &str) {
     let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, message) {
-        tracing::warn!(%error, "cannot send a notification to the service manager at NOTIFY_SOCKET");
+        log::warn!(%error, "cannot send a notification to the service manager at NOTIFY_SOCKET");
     }
 }
 

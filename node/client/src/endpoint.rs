@@ -81,28 +81,32 @@ impl<B: Default + Serialize, R> Endpoint<B, R> {
     }
 }
 
-/// Declares endpoints as `NAME: METHOD "path" (request type) -> response type, [query parameters];`.
+/// Declares endpoints as `NAME: METHOD "path" (request type) -> response type, [query parameters];`. `paths` names
+/// the list of their paths.
 macro_rules! endpoints {
-    (tag: $tag:literal; $(
+    (tag: $tag:literal, paths: $paths:ident; $(
         $(#[doc = $summary:literal])+
         $name:ident: $method:ident $path:literal ($($body:ty)?) -> $response:ty $(, $parameters:expr)?;
-    )*) => {$(
-        $(#[doc = $summary])+
-        #[doc = concat!("\n`", stringify!($method), " ", $path, "`")]
-        pub static $name: $crate::Endpoint<endpoints!(@type $($body)?), $response> = $crate::Endpoint {
-            operation: $crate::Operation {
-                name: stringify!($name),
-                tag: $tag,
-                description: concat!($($summary),+),
-                method: reqwest::Method::$method,
-                path: $path,
-                parameters: &endpoints!(@list $($parameters)?),
-                request_schema: schemars::SchemaGenerator::subschema_for::<endpoints!(@type $($body)?)>,
-                response_schema: schemars::SchemaGenerator::subschema_for::<$response>,
-            },
-            types: std::marker::PhantomData,
-        };
-    )*};
+    )*) => {
+        pub(super) const $paths: &[&str] = &[$($path),*];
+        $(
+            $(#[doc = $summary])+
+            #[doc = concat!("\n`", stringify!($method), " ", $path, "`")]
+            pub static $name: $crate::Endpoint<endpoints!(@type $($body)?), $response> = $crate::Endpoint {
+                operation: $crate::Operation {
+                    name: stringify!($name),
+                    tag: $tag,
+                    description: concat!($($summary),+),
+                    method: reqwest::Method::$method,
+                    path: $path,
+                    parameters: &endpoints!(@list $($parameters)?),
+                    request_schema: schemars::SchemaGenerator::subschema_for::<endpoints!(@type $($body)?)>,
+                    response_schema: schemars::SchemaGenerator::subschema_for::<$response>,
+                },
+                types: std::marker::PhantomData,
+            };
+        )*
+    };
     (@type) => { () };
     (@type $body:ty) => { $body };
     (@list) => { [] };

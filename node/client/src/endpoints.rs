@@ -31,3 +31,32 @@ const INDEX: Parameter = number("index", "Blocks until the response's `X-Consul-
 const HASH: Parameter = text("hash", "Blocks until the response's `X-Consul-ContentHash` differs from this value.");
 const WAIT: Parameter = text("wait", "The longest time to block, such as `30s`. The default is 5 minutes.");
 const BLOCKING: [Parameter; 2] = [INDEX, WAIT];
+
+/// Returns the path pattern of every endpoint. A caller does not link the endpoints' schemas.
+pub fn paths() -> impl Iterator<Item = &'static str> {
+    [
+        acl::ACCESS_PATHS,
+        acl::LOGINS_PATHS,
+        acl::VAULT_PATHS,
+        ca::ROTATION_PATHS,
+        ca::REVOCATION_PATHS,
+        ca::CERTIFICATES_PATHS,
+        ca::TRUST_PATHS,
+        catalog::CATALOG_PATHS,
+        cluster::STATUS_PATHS,
+        cluster::SERVERS_PATHS,
+        cluster::DATACENTERS_PATHS,
+        cluster::BACKUPS_PATHS,
+        cluster::AUDIT_PATHS,
+        cluster::CONSUL_ONLY_PATHS,
+        intention::INTENTIONS_PATHS,
+    ]
+    .into_iter()
+    .flatten()
+    .copied()
+}
+
+/// Returns the path patterns of the Vault-compatible API.
+pub const fn vault_paths() -> &'static [&'static str] {
+    acl::VAULT_PATHS
+}

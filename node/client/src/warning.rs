@@ -28,6 +28,7 @@ pub enum WarningCode {
     SuspiciousAddress,
     StrandedAuthMethod,
     ProxyRequirement,
+    IncompleteTraffic,
     #[serde(other)]
     Other,
 }

@@ -14,24 +14,18 @@ use carrack_base::address::Address;
 use carrack_client::node::{AgentSelf, AgentSelfConfig, GossipMember};
 
 /// The version of this binary.
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Member status, with Serf's numeric values.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum MemberStatus {
+pub enum MemberStatus {
     Alive = 1,
     Leaving = 2,
     Failed = 4,
 }
 
 /// Describes a node whose `address` is `host:port`. `role` is `consul` for a server and `node` for an agent.
-pub(crate) fn gossip_member(
-    name: &Name,
-    address: &str,
-    role: &str,
-    datacenter: &str,
-    status: MemberStatus,
-) -> GossipMember {
+pub fn gossip_member(name: &Name, address: &str, role: &str, datacenter: &str, status: MemberStatus) -> GossipMember {
     let address = Address::split(address);
     let port_tag = address.port().map(|port| port.to_string()).unwrap_or_default();
     let tags = [("role", role), ("dc", datacenter), ("port", port_tag.as_str())];
@@ -52,14 +46,14 @@ pub(crate) fn gossip_member(
 }
 
 /// The ID of the responding node.
-pub(crate) enum SelfId {
+pub enum SelfId {
     Server(NodeId),
     /// The ID of the agent's node in the catalog.
     Agent(String),
 }
 
 /// Describes this node. Every node also reports the statistics `build` and `runtime`.
-pub(crate) fn describe<'a>(
+pub fn describe<'a>(
     datacenter: &Name,
     primary: String,
     id: SelfId,
@@ -94,11 +88,11 @@ pub(crate) fn describe<'a>(
 /// leaf certificate. `carrack leaf get` requests it with a service's token.
 ///
 /// A token that may register a service or drain the node also gets the node's name, without which `consul maint` panics.
-pub(crate) fn describe_briefly(datacenter: &Name, node: &Name, authorizer: &Authorizer) -> AgentSelf {
+pub fn describe_briefly(datacenter: &Name, node: &Name, authorizer: &Authorizer) -> AgentSelf {
     names_only(datacenter, (may_register_a_service(authorizer) || authorizer.node_write(node)).then_some(node))
 }
 
-pub(crate) fn names_only(datacenter: &Name, node: Option<&Name>) -> AgentSelf {
+pub fn names_only(datacenter: &Name, node: Option<&Name>) -> AgentSelf {
     let node_name = node.map(Name::to_string);
     let config = AgentSelfConfig { datacenter: datacenter.to_string(), node_name, ..AgentSelfConfig::default() };
     AgentSelf { config, member: None, stats: None }

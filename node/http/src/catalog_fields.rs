@@ -1,9 +1,9 @@
 //! The fields that `?filter=` can select in the catalog. Constant fields, and those that stay on the agent, are left
 //! out, so that a filter on them is an error instead of an empty list.
 
-pub(crate) const NODE: &[&str] = &["ID", "Node", "Address", "Datacenter"];
+pub const NODE: &[&str] = &["ID", "Node", "Address", "Datacenter"];
 
-pub(crate) const SERVICE: &[&str] = &[
+pub const SERVICE: &[&str] = &[
     "Kind",
     "ID",
     "Service",
@@ -17,10 +17,9 @@ pub(crate) const SERVICE: &[&str] = &[
     "Connect.Native",
 ];
 
-pub(crate) const CHECK: &[&str] =
-    &["Node", "CheckID", "Name", "Status", "ServiceID", "ServiceName", "ServiceTags", "Type"];
+pub const CHECK: &[&str] = &["Node", "CheckID", "Name", "Status", "ServiceID", "ServiceName", "ServiceTags", "Type"];
 
-pub(crate) const CATALOG_ENTRY: &[&str] = &[
+pub const CATALOG_ENTRY: &[&str] = &[
     "ID",
     "Node",
     "Address",
@@ -38,7 +37,7 @@ pub(crate) const CATALOG_ENTRY: &[&str] = &[
     "ServiceConnect.Native",
 ];
 
-pub(crate) const HEALTH_ENTRY: &[&str] = &[
+pub const HEALTH_ENTRY: &[&str] = &[
     "Node.ID",
     "Node.Node",
     "Node.Address",

@@ -11,9 +11,9 @@ use carrack_base::telemetry::{
 };
 use carrack_client::node::{CounterEntry, GaugeEntry, MetricsSummary, SampleEntry};
 
-use super::health::{metrics_response, metrics_text};
-use crate::http::{
+use crate::{
     error::HttpError,
+    monitoring::{metrics_response, metrics_text},
     request::parameters::Parameters,
     response::{Reply, ResponseBuilder},
 };
@@ -22,7 +22,7 @@ type Labels = BTreeMap<String, String>;
 
 /// Builds the metrics response in Consul's JSON format, or in the format of `/metrics` if the request has
 /// `format=prometheus`.
-pub(crate) fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters) -> Reply<MetricsSummary> {
+pub fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters) -> Reply<MetricsSummary> {
     match parameters.text("format") {
         None => {}
         Some("prometheus") => return metrics_response(metrics, now, parameters.metrics_form),

@@ -19,7 +19,6 @@ use carrack_authority::{
 };
 use carrack_base::json_body::BodyError;
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_server::enroll::one_time_token::CreateTokenError;
 
 use super::response::INDEX;
 
@@ -181,17 +180,6 @@ impl From<BodyError> for HttpError {
     }
 }
 
-impl From<CreateTokenError> for HttpError {
-    fn from(error: CreateTokenError) -> Self {
-        match error {
-            CreateTokenError::BadTtl { .. } | CreateTokenError::BadAddress(_) => Self::BadRequest(error.to_string()),
-            CreateTokenError::NoServerCa | CreateTokenError::NoWan => Self::Unavailable(error.to_string()),
-            CreateTokenError::Propose(error) => super::request::context::map_propose_error(error),
-            CreateTokenError::Rejected(rejection) => rejection.into(),
-        }
-    }
-}
-
 impl From<Rejection> for HttpError {
     fn from(rejection: Rejection) -> Self {
         match rejection {
@@ -265,7 +253,7 @@ impl HttpError {
     }
 
     /// Adds `X-Consul-Index` to a 404. Without it, a client that watches a missing object polls in a tight loop.
-    pub(crate) fn with_index_if_missing(self, index: u64) -> Self {
+    pub fn with_index_if_missing(self, index: u64) -> Self {
         let is_missing = self.status_and_code().0 == StatusCode::NOT_FOUND;
         if is_missing { Self::Indexed { error: Box::new(self), index: index.max(1) } } else { self }
     }

@@ -188,7 +188,7 @@ fn bool_header(is_true: bool) -> HeaderValue {
 }
 
 /// Serializes a value to JSON with Consul's formatting.
-pub(crate) fn to_json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Vec<u8>, HttpError> {
+pub fn to_json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Vec<u8>, HttpError> {
     let failed = |error: serde_json::Error| HttpError::Internal(error.to_string());
     if !is_pretty {
         return serde_json::to_vec(value).map_err(failed);

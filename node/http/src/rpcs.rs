@@ -3,7 +3,8 @@
 //! several times per method. Those proofs would dominate the time to check this crate.
 
 /// Implements each method of a tonic service trait by delegating to the service's inherent `async fn` of the same name.
-macro_rules! rpcs {
+#[macro_export]
+macro_rules! implement_rpcs {
     ($service:ty: $($name:ident($request:ty) -> $response:ty;)+) => {$(
         fn $name<'service: 'future, 'future>(
             &'service self,
@@ -17,7 +18,5 @@ macro_rules! rpcs {
     )+};
 }
 
-pub(crate) use rpcs;
-
-pub(crate) type RpcFuture<'a, T> = futures::future::BoxFuture<'a, Result<tonic::Response<T>, tonic::Status>>;
-pub(crate) type RpcStream<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;
+pub type RpcFuture<'a, T> = futures::future::BoxFuture<'a, Result<tonic::Response<T>, tonic::Status>>;
+pub type RpcStream<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;

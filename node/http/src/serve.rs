@@ -18,7 +18,6 @@ use carrack_base::{
     tls::{connection::Connection, peer::PeerIdentity},
 };
 use carrack_ports::Entropy;
-use carrack_server::audit::trail::{RequestSource, new_request_id};
 use futures::{FutureExt, Stream, StreamExt};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -35,9 +34,10 @@ use tokio::{
 use tower::Service;
 
 use self::activity::{Activity, TrackedStream};
-use super::{
-    operator::health,
-    response::{REQUEST_ID, request_id_header},
+use super::response::{REQUEST_ID, request_id_header};
+use crate::{
+    monitoring::PATHS,
+    request::source::{RequestSource, new_request_id},
 };
 
 /// Timeout for receiving a request's headers, measured from their first byte.
@@ -109,7 +109,7 @@ pub async fn serve<S>(
 /// Middleware for connections beyond the connection limit. It serves only the monitoring routes, and closes the
 /// connection after one response to free its slot.
 async fn monitoring_only(request: Request<Body>, next: Next) -> Response {
-    let mut response = if health::PATHS.contains(&request.uri().path()) {
+    let mut response = if PATHS.contains(&request.uri().path()) {
         next.run(request).await
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, CONNECTION_LIMIT_MESSAGE).into_response()

@@ -37,8 +37,8 @@ use carrack_authority::{
         csr::VerifiedIssuerCsr,
     },
 };
-use carrack_base::keys::{sealing::SealError, secret::KeyError, server_keys::ServerKeysError};
-use carrack_base::telemetry::expiry::WatchedCertificate;
+use carrack_base::{keys::secret::KeyError, telemetry::expiry::WatchedCertificate};
+use carrack_keys::{sealing::SealError, server_keys::ServerKeysError};
 use futures::future::{BoxFuture, FutureExt};
 
 pub use self::{

@@ -4,10 +4,11 @@
 use std::fmt;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use carrack_base::keys::recipient::Recipient;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::sealing::{Recipient, SealError, Sealer, SealingIdentity};
+use super::sealing::{SealError, Sealer, SealingIdentity};
 
 /// A string encrypted in the age format.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

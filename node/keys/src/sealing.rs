@@ -1,19 +1,15 @@
 //! Seals (encrypts) secrets that one server stores and other servers must be able to decrypt. It uses the age format
 //! (age-encryption.org/v1) with X25519 recipients, so operators can also decrypt them with standard tools.
 
-mod low_order;
-
 use std::{
     collections::BTreeSet,
     fmt,
     io::{Read, Write},
     str::FromStr,
-    sync::Arc,
 };
 
 use age::secrecy::ExposeSecret;
-use carrack_authority::text::redacted::Redacted;
-use low_order::has_low_order;
+use carrack_base::keys::recipient::{Recipient, RecipientError};
 use zeroize::Zeroizing;
 
 /// Maximum number of recipients of one sealed value. It covers a Raft joint configuration of seven old and seven new
@@ -22,48 +18,6 @@ pub const RECIPIENTS_MAX: usize = 32;
 /// Maximum size of a value to seal or unseal. An RSA 4096 root key takes 2.4 KiB as PKCS#8, and each recipient stanza
 /// adds 0.1 KiB.
 pub const SEALED_BYTES_MAX: usize = 64 * 1024;
-
-/// An age X25519 recipient (`age1...`): the public key that a value is encrypted to.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Recipient(Arc<str>);
-
-impl Recipient {
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Recipient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Recipient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl FromStr for Recipient {
-    type Err = SealError;
-
-    /// Parses a recipient supplied by an operator. A secret key passed by mistake is rejected, and the error does not
-    /// quote it.
-    fn from_str(text: &str) -> Result<Self, SealError> {
-        if text.to_ascii_uppercase().starts_with(IDENTITY_PREFIX) {
-            return Err(SealError::SecretAsRecipient);
-        }
-
-        let parsed = age::x25519::Recipient::from_str(text).map(|recipient| recipient.to_string());
-        match parsed {
-            Ok(recipient) if !has_low_order(&recipient) => Ok(Self(recipient.into())),
-            _ => Err(SealError::BadRecipient { text: Redacted::new(text).to_string() }),
-        }
-    }
-}
-
-const IDENTITY_PREFIX: &str = "AGE-SECRET-KEY-";
 
 /// An age X25519 identity: the private key that decrypts sealed values. It is zeroized on drop and redacted in `Debug`
 /// output.
@@ -115,18 +69,8 @@ pub fn read_identities(sealer: &dyn Sealer, text: &str) -> Result<Vec<SealingIde
 /// An error from sealing or unsealing. It never contains plaintext or key bytes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// The text is not a valid age recipient.
-    #[error("`{text}` is not an age recipient: expected `age1` followed by 58 characters, as printed by `age-keygen`")]
-    BadRecipient {
-        /// The invalid input, redacted because it may be a misplaced secret.
-        text: String,
-    },
-    /// A secret key was supplied where a public key is expected.
-    #[error(
-        "the recipient is a secret key (AGE-SECRET-KEY-...); supply the public key `age1...` instead (`age-keygen \
-         -y` prints it)"
-    )]
-    SecretAsRecipient,
+    #[error(transparent)]
+    Recipient(#[from] RecipientError),
     /// The text is not a valid age identity.
     #[error("not an age identity: expected `AGE-SECRET-KEY-1...`")]
     BadIdentity,
@@ -155,11 +99,11 @@ pub struct AgeSealer;
 
 impl Sealer for AgeSealer {
     fn generate(&self) -> Result<SealingIdentity, SealError> {
-        Ok(from_age(&age::x25519::Identity::generate()))
+        from_age(&age::x25519::Identity::generate())
     }
 
     fn read_identity(&self, text: &str) -> Result<SealingIdentity, SealError> {
-        parse_identity(text).map(|identity| from_age(&identity))
+        from_age(&parse_identity(text)?)
     }
 
     fn seal(&self, plaintext: &[u8], recipients: &[Recipient]) -> Result<Vec<u8>, SealError> {
@@ -203,9 +147,9 @@ fn parse_identity(text: &str) -> Result<age::x25519::Identity, SealError> {
     age::x25519::Identity::from_str(text).map_err(|_| SealError::BadIdentity)
 }
 
-fn from_age(identity: &age::x25519::Identity) -> SealingIdentity {
+fn from_age(identity: &age::x25519::Identity) -> Result<SealingIdentity, SealError> {
     let text = Zeroizing::new(identity.to_string().expose_secret().to_owned());
-    SealingIdentity { text, recipient: Recipient(identity.to_public().to_string().into()) }
+    Ok(SealingIdentity { text, recipient: identity.to_public().to_string().parse()? })
 }
 
 /// Checks the limits that apply to every sealer. Fails if the recipients are empty, too many or duplicated, or if the

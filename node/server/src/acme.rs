@@ -21,11 +21,10 @@ use std::{
 };
 
 use carrack_authority::{State, access::acme::AcmeCredential};
-use carrack_base::{config::HostPort, jwt::flattened::hmac_sha256, tls::identity::ServerIdentity};
-use carrack_ports::error_chain::format_chain;
+use carrack_base::{config::HostPort, identifiers::parse_uuid, tls::identity::ServerIdentity};
+use carrack_http::request::source::RequestSource;
 use serde_json::{Value, json};
 use tokio::{sync::Semaphore, time::Instant};
-use zeroize::Zeroizing;
 
 pub use self::{finalize::finalize_for_peer, nonces::Nonces};
 use self::{
@@ -33,9 +32,9 @@ use self::{
     request::AcmeRequest,
 };
 use crate::{
-    audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail},
+    audit::trail::{AuditAction, Refusal, RequestTrail},
     context::ServerContext,
-    service::parse_uuid,
+    keys::AcmeKey,
 };
 
 /// The path below which all ACME resources are.
@@ -73,25 +72,6 @@ pub fn directory_url(context: &ServerContext, state: &State, credential: &AcmeCr
     let mut hosts = bound.into_iter().chain(advertised.map(|grpc| grpc.host));
     let host = hosts.find(|host| certificate.is_valid_for(host)).or_else(|| certificate.first_dns_name())?;
     Some(format!("https://{}{PREFIX}{}/directory", HostPort { host, port: address.port() }, credential.id))
-}
-
-/// Derives a credential's MAC key.
-pub fn mac_key(
-    context: &ServerContext,
-    state: &State,
-    credential: &AcmeCredential,
-) -> Result<Zeroizing<[u8; 32]>, Problem> {
-    let key =
-        state.access().acme().key().ok_or_else(|| Problem::unavailable("the key for ACME credentials is missing"))?;
-    let key = context.builtin_provider.unseal_bytes(&key.sealed).map_err(|error| {
-        let cause = format_chain(&error);
-        Problem::unavailable(format!("cannot unseal the key for ACME credentials ({cause}); retry on another server"))
-    })?;
-
-    let mut mac_key = Zeroizing::new(hmac_sha256(&key, &[&credential.id.0.as_bytes()[..], &credential.salt].concat()));
-    // In base64url, the key then starts with a letter. Command-line clients would read `-` as the start of a flag.
-    mac_key[0] &= 0x7f;
-    Ok(mac_key)
 }
 
 pub enum AcmeBody {
@@ -134,7 +114,7 @@ pub struct AcmeCall<'a> {
 }
 
 /// Handles a request, and records a denial in the audit log.
-pub async fn handle(context: &ServerContext, call: AcmeCall<'_>) -> Result<AcmeResponse, Problem> {
+pub async fn handle(context: &ServerContext, key: &AcmeKey, call: AcmeCall<'_>) -> Result<AcmeResponse, Problem> {
     let busy =
         |_| Problem::rate_limited("this server is at its limit of concurrent ACME requests", Duration::from_secs(1));
     let _permit = context.acme.permits.try_acquire().map_err(busy)?;
@@ -149,7 +129,7 @@ pub async fn handle(context: &ServerContext, call: AcmeCall<'_>) -> Result<AcmeR
     let trail = RequestTrail::new(call.source.clone(), AuditAction::IfDenied(action));
     trail.set_target(PREFIX, None);
 
-    let request = AcmeRequest { context, call: &call, trail: &trail, deadline: Instant::now() + REQUEST_TIMEOUT };
+    let request = AcmeRequest { context, key, call: &call, trail: &trail, deadline: Instant::now() + REQUEST_TIMEOUT };
     let result = route(&request, &segments).await;
     if let Some(problem) = result.as_ref().err().filter(|problem| problem.is_denial()) {
         trail.refuse(context, Refusal::Denied, &problem.detail);

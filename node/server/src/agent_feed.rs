@@ -41,7 +41,7 @@ pub struct AgentFeedContext {
     pub overdue_agents: OverdueAgents,
     /// The service-to-service traffic that agents have reported since traffic was last committed to the log.
     pub traffic: Traffic,
-    /// The same for the ports of transparent pods.
+    /// Like `traffic`, for the ports of transparent pods.
     pub port_traffic: PortTraffic,
     /// The counts that this server's agents have reported in the last 15 minutes.
     pub live_traffic: LiveTrafficStore,

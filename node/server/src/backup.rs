@@ -26,7 +26,7 @@ use tokio::{
 
 pub use self::archive::{ARCHIVE_BYTES_MAX, START_BYTES, may_be_archive};
 use self::{error::BackupError, schedule::ScheduleStatus};
-use crate::context::ServerContext;
+use crate::{context::ServerContext, keys::BackupSigner};
 
 /// How long a backup or restore waits for the previous one on the same server.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,7 +73,7 @@ impl Backups {
 }
 
 /// Returns a signed backup of `state`, as the bytes of its file.
-pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>, BackupError> {
+pub async fn save(context: &Arc<ServerContext>, signer: &BackupSigner, state: State) -> Result<Vec<u8>, BackupError> {
     let (Some(cluster), Some(root)) = (state.cluster().identity(), state.roots().server().active().cloned()) else {
         return Err(BackupError::Save("this server has not received the datacenter's state yet".into()));
     };
@@ -89,11 +89,6 @@ pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>,
         signer: root.material.certificate.clone(),
     };
 
-    let builtin = context.builtin_provider.clone();
-    let keys = context.keys.clone();
-    let encode = move || {
-        let signer = builtin.signer(&root).map_err(|error| BackupError::Save(error.into()))?;
-        file::write(&head, &state, &*signer, &secrets::unseal_on_server(&state, &builtin, &keys)?)
-    };
-    context.backups.exclusively(encode).await
+    let signer = signer.clone();
+    context.backups.exclusively(move || signer.write(&head, &state, &root)).await
 }

@@ -13,6 +13,7 @@ pub(crate) mod peer_dialer;
 pub mod peer_health;
 pub(crate) mod peers;
 pub mod quorum_check;
+pub mod raft_port;
 pub mod rollback;
 pub mod transport;
 pub mod trust_task;

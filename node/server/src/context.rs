@@ -11,8 +11,7 @@ use carrack_authority::{
     spiffe::{Name, TrustDomain},
     time::Timestamp,
 };
-use carrack_base::{data_directory::DataDirectory, keys::server_keys::ServerKeys, log, telemetry::metrics::Metrics};
-use carrack_integrations::provider::{BuiltinProvider, Providers};
+use carrack_base::{data_directory::DataDirectory, log, telemetry::metrics::Metrics};
 use carrack_ports::Entropy;
 use carrack_raft::{ReadError, Replica};
 use tokio::{
@@ -31,6 +30,7 @@ use crate::{
     https_certificate::HttpsCertificate,
     issuance::IssuanceContext,
     key_encryption::KeyEncryption,
+    keys::ProviderStatus,
     service::login::LoginContext,
     settings::Settings,
     status::StatusContext,
@@ -55,6 +55,8 @@ pub struct ServerIdentityInfo {
 ///
 /// The last fields are groups, which their owners' modules define. Add a new component to its owner's group. A function
 /// that uses only one group takes that group.
+///
+/// Architecture Invariant: no field leads to a private key. See [`crate::keys`].
 pub struct ServerContext {
     /// The handle for reading the replicated state and proposing commands.
     pub replica: Replica,
@@ -65,15 +67,11 @@ pub struct ServerContext {
     pub stopped: watch::Receiver<bool>,
     /// The data directory, which holds this server's files other than the Raft log.
     pub data_directory: Arc<DataDirectory>,
-    /// This server's private keys, which decrypt the secrets of auth methods.
-    pub keys: Arc<ServerKeys>,
     /// The encryption of this server's private keys. `None` if no wrapping key is configured.
     pub key_encryption: Option<Arc<KeyEncryption>>,
     /// The operator's certificate for the HTTPS listener.
     pub https_certificate: Option<Arc<HttpsCertificate>>,
-    /// The `builtin` CA provider, which also imports a root that an operator supplies.
-    pub builtin_provider: Arc<BuiltinProvider>,
-    pub providers: Providers,
+    pub provider_status: ProviderStatus,
     pub acme: AcmeService,
     /// The worker and the schedule status for backups.
     pub backups: Backups,

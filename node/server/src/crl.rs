@@ -18,7 +18,8 @@ use std::{
 };
 
 use carrack_authority::{Command, WatchKey, backoff::Backoff, plan::renew::RECHECK_INTERVAL};
-use carrack_base::{keys::server_keys::ServerKeys, log};
+use carrack_base::log;
+use carrack_keys::server_keys::IssuerKeys;
 use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
@@ -27,6 +28,7 @@ use tokio::time::Instant;
 pub use self::sync::FETCH_WAIT;
 use crate::{
     context::ServerContext,
+    keys::RootKeys,
     reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
 };
 
@@ -36,10 +38,10 @@ pub(crate) const SYNC_TASK_NAME: &str = "exchange CRLs with the primary";
 /// The number of consecutive failures before one is logged. A few are expected during an election.
 const FAILURES_BEFORE_LOGGING: u32 = 4;
 
-pub fn tasks(context: &Arc<ServerContext>, keys: Arc<ServerKeys>) -> Vec<Arc<dyn Task>> {
+pub fn tasks(context: &Arc<ServerContext>, keys: IssuerKeys, root_keys: RootKeys) -> Vec<Arc<dyn Task>> {
     let all: [Box<dyn Task>; 4] = [
         Box::new(signing::IssuerCrlTask { context: context.clone(), keys }),
-        Box::new(roots::RootCrlTask::new(context.clone())),
+        Box::new(roots::RootCrlTask::new(context.clone(), root_keys)),
         Box::new(delivery::DeliveryTask(context.clone())),
         Box::new(sync::SyncTask::new(context.clone())),
     ];

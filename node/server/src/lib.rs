@@ -9,6 +9,7 @@
 //! 4. [`reconciler`] runs background tasks. A task observes the replicated state, takes one step, and observes again.
 //!    Most of them are in [`leader`].
 //! 5. [`enroll`] admits new servers, [`federation`] connects datacenters, and [`status`] reports problems.
+//! 6. [`keys`] is the only way to a private key.
 
 pub mod acme;
 pub mod agent_feed;
@@ -21,15 +22,16 @@ pub mod context;
 pub mod crl;
 pub mod enroll;
 pub mod federation;
+pub mod http_error;
 pub mod https_certificate;
 pub mod issuance;
 pub mod key_encryption;
+pub mod keys;
 pub mod leader;
 pub mod monitoring;
 pub mod pod_watch;
 pub mod ports;
 pub mod reconciler;
-pub mod sealed_text;
 pub mod service;
 pub mod settings;
 pub mod status;

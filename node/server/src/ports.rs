@@ -1,16 +1,11 @@
 //! The interfaces through which a server accesses its host. The simulator substitutes its own implementation of each.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use carrack_authority::id::FeatureLevel;
 use carrack_base::{
     data_directory::{LocalDirectory, OpenStorageBackend, StorageBackend},
-    keys::{
-        aws_lc::AwsLcKeyFactory,
-        pool::{Executor, SigningThreads},
-        sealing::{AgeSealer, Sealer},
-        secret::KeyFactory,
-    },
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     network::{Network, Tcp},
     open_files::OpenFileLimit,
     system::{SystemClock, SystemEntropy},
@@ -23,8 +18,16 @@ use carrack_integrations::{
     },
     provider::CaProvider,
 };
+use carrack_keys::{
+    pool::{Executor, SigningThreads},
+    sealing::{AgeSealer, Sealer},
+};
 use carrack_ports::{Entropy, NamedThreads, WallClock, Workers};
-use carrack_raft::ports::{ApplyObserver, FatalHook, exit_process};
+use carrack_raft::{
+    OpenEngine,
+    engine::SledEngine,
+    ports::{ApplyObserver, FatalHook, exit_process},
+};
 
 /// The host interfaces of one server: clock, randomness, keys, network and disk.
 #[derive(Clone)]
@@ -52,6 +55,8 @@ pub struct ServerPorts {
     pub open_files: OpenFileLimit,
     /// Opens the data directory.
     pub open_storage: OpenStorageBackend,
+    /// Returns a function that opens the storage engine of the Raft log at a path.
+    pub log_engine: Arc<dyn Fn(PathBuf) -> OpenEngine + Send + Sync>,
     /// Runs blocking file I/O outside the async runtime.
     pub workers: Arc<dyn Workers>,
     /// An observer that is called when log entries are applied.
@@ -78,6 +83,7 @@ impl ServerPorts {
             identity_providers: Arc::new(HttpsProviders),
             open_files: OpenFileLimit::for_process(),
             open_storage: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
+            log_engine: Arc::new(|path| Box::new(move || Ok(Box::new(SledEngine::open(&path)?)))),
             workers: Arc::new(NamedThreads),
             observer: None,
             taps: None,

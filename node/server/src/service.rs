@@ -33,12 +33,13 @@ pub mod switchover;
 use std::sync::Arc;
 
 use carrack_authority::{Command, State, access::acl::AccessorId, spiffe::Name, time::Timestamp};
+use carrack_base::identifiers::parse_uuid;
 use carrack_raft::{AppliedState, ProposalResult};
 use futures::future::BoxFuture;
 use uuid::Uuid;
 
 pub use self::error::ServiceError;
-use crate::{audit::trail::RequestTrail, context::ServerContext};
+use crate::{audit::trail::RequestTrail, context::ServerContext, keys::RootKeys};
 
 /// One request of an authenticated caller. Every method checks the caller's permission again.
 pub trait Session: Sync {
@@ -63,6 +64,11 @@ pub trait Session: Sync {
     }
 }
 
+/// A request to one of the few routes that may use the root keys.
+pub trait RootSession: Session {
+    fn root_keys(&self) -> &RootKeys;
+}
+
 /// One version of the replicated state, in which the caller has the permission for its request.
 pub struct SessionView {
     pub applied: Arc<AppliedState>,
@@ -83,12 +89,6 @@ pub fn random_uuid(server: &ServerContext) -> Uuid {
     uuid::Builder::from_random_bytes(bytes).into_uuid()
 }
 
-/// Parses a UUID in hyphenated form only. The braced, URN and unhyphenated forms are rejected.
-pub fn parse_uuid(text: &str) -> Option<Uuid> {
-    let is_hyphenated = text.len() == 36 && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-    is_hyphenated.then(|| Uuid::try_parse(text).ok()).flatten()
-}
-
 /// Parses an ID. The error does not echo the input, because users paste secrets where accessor IDs belong.
 pub fn parse_id(what: &str, text: &str) -> Result<Uuid, ServiceError> {
     parse_uuid(text).ok_or_else(|| ServiceError::Invalid(format!("the {what} is not a UUID")))
@@ -96,11 +96,7 @@ pub fn parse_id(what: &str, text: &str) -> Result<Uuid, ServiceError> {
 
 /// Parses a service name. A name without a namespace belongs to `namespace`.
 pub fn parse_service(what: &str, text: &str, namespace: &Name) -> Result<Name, ServiceError> {
-    let name = if text.contains('/') {
-        Name::parse_service(what, text)
-    } else {
-        Name::parse(what, text).map(|name| name.within(namespace))
-    };
+    let name = carrack_base::identifiers::parse_service(what, text, namespace);
     name.map_err(|error| ServiceError::Invalid(error.to_string()))
 }
 

@@ -23,6 +23,12 @@ mod withdraw;
 use std::path::PathBuf;
 
 use carrack_authority::x509::pem::CERTIFICATE;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output, visible, yes_or_no},
+};
 use carrack_client::{
     ca::{HaltRequest, IssuerRevocationRequest, RootRevocationsRequest},
     endpoints,
@@ -40,12 +46,6 @@ use self::{
     rotation::RotateArguments,
     rotation_watch::ProbeArguments,
     withdraw::WithdrawArguments,
-};
-use super::{
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, Output, visible, yes_or_no},
 };
 use crate::cli::certificates::leaf::inspect::Certificate;
 

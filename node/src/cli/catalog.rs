@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use carrack_authority::{spiffe::Name, time::format_short_duration};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::{ServiceArg, ServiceNameFormat},
+    output::{Format, Output, or_dash, visible},
+};
 use carrack_client::{
     Preserved, Response,
     catalog::{InstanceSummary, ServiceSummary},
@@ -10,13 +16,6 @@ use carrack_client::{
     header,
 };
 use clap::Args;
-
-use crate::cli::{
-    access::namespace::scope::{ServiceArg, ServiceNameFormat},
-    client::Client,
-    error::CliError,
-    output::{Format, Output, or_dash, visible},
-};
 
 /// The arguments of `carrack service list`.
 #[derive(Clone, Debug, Args)]

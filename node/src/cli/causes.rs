@@ -1,8 +1,7 @@
 //! Formats the causes that a server has grouped, and decides when a command prints its short form.
 
+use carrack_cli::output::{Output, TableWidth};
 use carrack_client::status::{Cause, Priority};
-
-use super::output::{Output, TableWidth};
 
 /// The size of one screen. During an incident, a command whose full form is larger prints its short form.
 const LINES_MAX: usize = 40;

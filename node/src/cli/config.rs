@@ -3,23 +3,21 @@
 mod init;
 mod kubernetes_secret;
 
-use carrack_agent::services::definitions::Definitions;
 use carrack_base::config::{
     LoadedConfig, Purpose,
     agent::{AgentConfig, load_agent},
     key::{AGENT, SERVER},
     load,
 };
-use carrack_startup::{unusable_agent_files, unusable_server_files};
-use clap::{Args, Subcommand};
-use serde_json::json;
-
-use super::{
-    block_on,
+use carrack_cli::{
     error::CliError,
     output::{Format, Output},
-    server::settings::{AnyFlags, ConfigArgs},
+    process::block_on,
+    settings::{AnyFlags, ConfigArgs},
+    validation::{report_validation, validate_agent},
 };
+use carrack_startup::unusable_server_files;
+use clap::{Args, Subcommand};
 
 /// The subcommands of `carrack config`.
 #[derive(Clone, Debug, Subcommand)]
@@ -108,50 +106,7 @@ fn show<C>(loaded: &LoadedConfig<C>, output: &mut Output<'_>) -> Result<(), CliE
 }
 
 pub(super) fn validate_server(loaded: LoadedConfig, is_strict: bool, output: &mut Output<'_>) -> Result<(), CliError> {
-    block_on(async { report(loaded.warnings, unusable_server_files(&loaded.config).await, is_strict, output) })
-}
-
-pub(super) fn validate_agent(
-    loaded: LoadedConfig<AgentConfig>,
-    is_strict: bool,
-    output: &mut Output<'_>,
-) -> Result<(), CliError> {
-    let definitions = loaded.config.definitions.as_ref().map(Definitions::read).unwrap_or_default();
-
-    // Unlike a missing file, an invalid definition is invalid on every machine.
-    let errors = Vec::from_iter(definitions.file_errors().map(ToString::to_string));
-    if !errors.is_empty() {
-        return Err(CliError::Setup { what: "the definition files", source: errors.join("; ").into() });
-    }
-
-    let mut unusable_files = unusable_agent_files(&loaded.config);
-    unusable_files.extend(definitions.directory_error.iter().map(ToString::to_string));
-
-    let warnings = loaded.warnings.into_iter().chain(definitions.warnings.iter().map(ToString::to_string)).collect();
-    report(warnings, unusable_files, is_strict, output)
-}
-
-/// By default, an unusable file is only a warning, because a configuration is often validated on another machine.
-fn report(
-    warnings: Vec<String>,
-    unusable_files: Vec<String>,
-    is_strict: bool,
-    output: &mut Output<'_>,
-) -> Result<(), CliError> {
-    if is_strict && !unusable_files.is_empty() {
-        return Err(CliError::Setup { what: "the configured files", source: unusable_files.join("; ").into() });
-    }
-
-    if output.format() == Format::Json {
-        return output.json(&json!({ "Valid": true, "Warnings": warnings, "UnusableFiles": unusable_files }));
-    }
-
-    for warning in warnings.iter().chain(&unusable_files) {
-        output.line(&format!("warning: {warning}"))?;
-    }
-    output.line(if unusable_files.is_empty() {
-        "the configuration is valid"
-    } else {
-        "the configuration is valid, but the files above cannot be used on this machine"
+    block_on(async {
+        report_validation(loaded.warnings, unusable_server_files(&loaded.config).await, is_strict, output)
     })
 }

@@ -1,10 +1,11 @@
 //! `--dc`: decides which commands can run in another datacenter.
 //!
-//! [`Client`](super::client::Client) adds the datacenter to every request, and servers and agents reject it on a route
+//! [`Client`](carrack_cli::client::Client) adds the datacenter to every request, and servers and agents reject it on a route
 //! that they cannot forward. This module refuses such commands before their first request, along with those that send
 //! none. The `match` lists every top-level command, so a new one does not compile until it is classified.
 
 use carrack_authority::spiffe::{Name, SpiffeError};
+use carrack_cli::{error::CliError, output::Output};
 
 use super::{
     Command,
@@ -13,8 +14,6 @@ use super::{
     ca::CaCommand,
     certificates::leaf::LeafCommand,
     cluster::{federation::FederationCommand, import::ImportCommand, snapshot::SnapshotCommand},
-    error::CliError,
-    output::Output,
 };
 
 /// Validates the value of `--dc`. A server would read an empty value as its own datacenter.

@@ -13,24 +13,23 @@ mod sample;
 
 use std::{
     error::Error,
-    io::{
-        Write, {self},
-    },
+    io::{self, Write},
     path::PathBuf,
     sync::atomic::Ordering,
     time::Duration,
 };
 
+use carrack_agent_api::agent::AgentStartError;
 use carrack_authority::spiffe::Name;
 use carrack_base::config::ConfigError;
+use carrack_cli::{error::CliError, signals::ShutdownSignals};
 use carrack_ports::error_chain::find_cause;
 use carrack_server::enroll::one_time_token::CreateTokenError;
-use carrack_startup::{AgentStartError, StartError};
+use carrack_startup::StartError;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use self::{formation::Datacenter, layout::Dev};
-use crate::cli::{error::CliError, server::signals::ShutdownSignals};
 
 /// The names of a datacenter's servers, in the order in which they join.
 const SERVERS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -114,7 +113,7 @@ pub enum DevError {
     Config(#[from] ConfigError),
     /// The recovery key could not be generated or read.
     #[error("cannot generate or read the recovery key")]
-    Recovery(#[source] carrack_base::keys::sealing::SealError),
+    Recovery(#[source] carrack_keys::sealing::SealError),
 }
 
 impl DevError {

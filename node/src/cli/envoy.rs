@@ -10,12 +10,20 @@ mod upstreams;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, PORT_KEY, ROOTS_BY_DOMAIN};
+use carrack_agent_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, PORT_KEY, ROOTS_BY_DOMAIN};
 use carrack_authority::{
     spiffe::{Name, TrustDomain},
     text::duration,
 };
 use carrack_base::address::Address;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::{NamespaceSelection, ServiceArg},
+    output::Output,
+    process::block_on,
+    proxy::mesh_args::MeshArgs,
+};
 use carrack_client::endpoints::LIST_AGENT_ROOTS;
 use carrack_ports::error_chain::format_chain;
 use clap::{Args, Subcommand, ValueEnum};
@@ -25,14 +33,6 @@ use self::{
     clusters::{Endpoints, circuit_breakers, keepalive_socket_options, retry_backoff, with_http2},
     keep_alive::{close_after_503_filter, limit_connection_age},
     queries::ReadableQueries,
-};
-use super::mesh_args::MeshArgs;
-use crate::cli::{
-    access::namespace::scope::{NamespaceSelection, ServiceArg},
-    block_on,
-    client::Client,
-    error::CliError,
-    output::Output,
 };
 
 const AGENT: &str = "carrack_agent";

@@ -8,17 +8,17 @@ use std::{
 
 use carrack_authority::text::duration;
 use carrack_base::config::agent::socket_path;
+use carrack_cli::{
+    error::CliError,
+    output::{Format, Output, visible},
+    process::block_on,
+};
 use carrack_proxy::gateway::{Destination, GatewayRegistration};
 use carrack_startup::GatewayOptions;
 use clap::Args;
 use serde_json::{Value, json};
 
-use crate::cli::{
-    block_on,
-    error::CliError,
-    output::{Format, Output, visible},
-    server::run,
-};
+use crate::cli::server::run;
 
 /// The arguments of `carrack gateway`.
 #[derive(Clone, Debug, Args)]
@@ -57,7 +57,7 @@ impl GatewayArgs {
             return run::gateway(&options, self.drain_timeout, &mut output.writer());
         }
 
-        let (table, _) = block_on(async { Ok(options.read_routes().await?) })?;
+        let (table, _) = block_on(async { options.read_routes().await.map_err(|error| CliError::other(error, None)) })?;
         table.warnings().iter().for_each(|warning| output.warning(warning));
 
         if output.format() == Format::Json {

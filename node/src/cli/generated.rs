@@ -2,10 +2,11 @@
 
 use std::{fs, path::Path};
 
+use carrack_cli::{error::CliError, output::Output};
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use super::{Cli, error::CliError, help::examples::with_examples, output::Output};
+use super::{Cli, help::examples::with_examples};
 
 pub(super) fn completion(shell: Shell, output: &mut Output<'_>) -> Result<(), CliError> {
     // The generator panics if a write fails, as it does on a closed pipe.

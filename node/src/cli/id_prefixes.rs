@@ -2,6 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Output, table::PREFIX_DIGITS_MIN},
+};
 use carrack_client::{
     Endpoint, Request,
     ca::LeafEntry,
@@ -13,13 +18,7 @@ use carrack_client::{
 };
 use serde::de::DeserializeOwned;
 
-use super::{
-    Command,
-    ca::CaCommand,
-    client::Client,
-    error::CliError,
-    output::{Output, table::PREFIX_DIGITS_MIN},
-};
+use super::{Command, ca::CaCommand};
 use crate::cli::{
     access::acl::{AclCommand, PolicyCommand, TokenCommand, binding_rule::RuleCommand, role::RoleCommand},
     certificates::{jwt::JwtCommand, leaf::LeafCommand},

@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use carrack_base::input_file;
+use carrack_cli::{error::CliError, files, output::Output};
 use carrack_inject::{
     DEFAULT_AUTH_METHOD, DEFAULT_SERVER_URL, DEFAULT_SERVICE_NAME, DEFAULT_TOKEN_AUDIENCE, Settings, SettingsInput,
     manifest::{self, INPUT_BYTES_MAX},
 };
 use clap::Args;
-
-use super::{error::CliError, files, output::Output};
 
 /// Arguments of `carrack inject`.
 #[derive(Args)]
@@ -59,7 +58,8 @@ impl InjectArgs {
             input_file::decode(&input_file::read_bytes_from(source, INPUT_BYTES_MAX)?)
         })?;
 
-        let refused = |source| CliError::Manifest { what: self.input_name(), source };
+        let refused =
+            |source| CliError::failed(format!("cannot inject the sidecars into {}", self.input_name()), source);
         let manifest = manifest::inject(&text, &settings).map_err(refused)?;
 
         for warning in &manifest.warnings {

@@ -9,6 +9,13 @@ pub(crate) mod traffic;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    namespace::ServiceNameFormat,
+    output::{Format, Output, or_dash, visible},
+};
 use carrack_client::{
     Preserved, Request,
     endpoints::{
@@ -22,13 +29,6 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 
 use self::{config_entry::apply, traffic::SuggestArgs};
-use super::{
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, Output, or_dash, visible},
-};
-use crate::cli::access::namespace::scope::ServiceNameFormat;
 
 /// The subcommands of `carrack intention`.
 #[derive(Clone, Debug, Subcommand)]

@@ -23,6 +23,7 @@ use carrack_base::tls::{
     HANDSHAKE_TIMEOUT,
     workload::{VerifiedWorkload, run_mtls_handshake},
 };
+use carrack_cli::client::Client;
 use carrack_ports::{WallClock, error_chain::format_chain};
 use parking_lot::Mutex;
 use tokio::{
@@ -36,7 +37,6 @@ pub use self::{
     target::{Target, WORKLOADS_MAX},
     view::{ProbeReport, ProbeReporter},
 };
-use crate::cli::client::Client;
 
 /// Pause between handshakes. This limits the prober to 200 per second, a negligible load.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -1,28 +1,25 @@
 //! The arguments of `carrack server` and `carrack dev`, and how they determine a server's configuration and start mode.
 
 pub(crate) mod run;
-pub mod settings;
-pub(crate) mod signals;
-mod systemd;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use carrack_agent::enroll::token_format::{BadToken, TOKEN_TEXT_BYTES_MAX};
+use carrack_agent::enroll::token_format::BadToken;
 use carrack_base::{
     config::{ConfigError, LoadedConfig, Purpose, local_address_for},
     data_directory::is_initialized,
+};
+use carrack_cli::{
+    error::CliError,
+    settings::{ConfigArgs, ServerFlags},
+    token_text::token_text,
 };
 use carrack_ports::error_chain::describe;
 use carrack_server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_startup::StartMode;
 use clap::Args;
 
-use self::settings::{ConfigArgs, ServerFlags};
-use super::{
-    dev::{DATACENTERS_MAX, SERVERS_MAX},
-    error::{CliError, token_path},
-    files,
-};
+use super::dev::{DATACENTERS_MAX, SERVERS_MAX};
 
 /// The arguments of `carrack server`.
 #[derive(Clone, Debug, Args)]
@@ -217,23 +214,6 @@ fn explain_config_error(error: ConfigError, token_error: Option<CliError>) -> Cl
     match token_error.filter(|_| lacks_address) {
         Some(token_error) => CliError::ConfigWithoutToken { config: Box::new(error), token: Box::new(token_error) },
         None => error.into(),
-    }
-}
-
-pub(super) fn token_text(text: &str) -> Result<String, CliError> {
-    if token_path::is_path(text) {
-        return Err(CliError::usage("the token looks like a file path without a leading `@`", token_path::ADVICE));
-    }
-
-    let Some(path) = text.strip_prefix('@') else { return Ok(text.trim().into()) };
-    let token = files::secret_text(path.as_ref())?;
-    match token.trim() {
-        token if token.len() <= TOKEN_TEXT_BYTES_MAX && !token.is_empty() => Ok(token.into()),
-        _ => Err(CliError::usage(
-            format!("the file {path} does not contain a valid token"),
-            "create one with `carrack token join` or `carrack token agent`, or with `carrack federation token` in \
-             the primary",
-        )),
     }
 }
 

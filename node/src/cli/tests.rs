@@ -1,6 +1,6 @@
 //! Tests of CLI commands and their output, against a server with canned responses.
 
-use std::sync::Arc;
+use std::{process::ExitCode, sync::Arc};
 
 use axum::{
     Router,
@@ -28,6 +28,7 @@ mod namespaces;
 mod refused_early;
 mod revocation_watch;
 mod scripting;
+mod secrets;
 
 /// clap gives a global flag and a subcommand's flag with the same name one shared value.
 #[test]
@@ -99,7 +100,8 @@ impl Canned {
 
         let mut output = Vec::new();
         let mut errors = Vec::new();
-        let code = super::run(all.map(OsString::from), &environment, &mut output, &mut errors, false);
+        let code =
+            carrack_cli::program::run::<Cli>(all.map(OsString::from), &environment, &mut output, &mut errors, false);
         let text = |bytes| String::from_utf8(bytes).expect("invalid UTF-8").replace(&self.address, "http://server");
         (code, text(output), text(errors))
     }

@@ -104,12 +104,12 @@ async fn rotation_rejects_an_unknown_provider_and_skips_cross_signing_only_if_fo
     assert_eq!(state(&datacenter).roots().rotation(), None, "since {before}");
 
     let mut root = Root::clone(state(&datacenter).roots().mesh().active().unwrap());
-    let providers = &datacenter.server.context().providers;
+    let providers = datacenter.server.keys().roots().providers().clone();
     let now = root.material.not_before;
     let hour = Duration::from_secs(3600);
     let snapshot = state(&datacenter);
     let cross_signs =
-        |root: &Root, now, is_forced| will_cross_sign(&snapshot, root, providers, (now, hour), is_forced, "FLAG");
+        |root: &Root, now, is_forced| will_cross_sign(&snapshot, root, &providers, (now, hour), is_forced, "FLAG");
     assert_eq!(cross_signs(&root, now, false).ok(), Some(true));
 
     let late = root.material.not_after.minus(hour / 2);

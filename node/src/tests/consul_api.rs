@@ -3,9 +3,10 @@
 
 use std::fmt::Write as _;
 
-use carrack_api::http::{
-    agent_api, routes,
-    routes::{BOOTSTRAP, ROUTES},
+use carrack_agent_api::http as agent_api;
+use carrack_api::http::routes::ROUTES;
+use carrack_http::{
+    paths::{BOOTSTRAP, is_forwarded_to_server},
     unsupported::UNSUPPORTED_PREFIXES,
 };
 use serde_json::json;
@@ -23,7 +24,7 @@ fn consul_api_page_lists_supported_and_unsupported_routes() {
     let is_consuls = |path: &str| path.starts_with("/v1/") && !path.starts_with("/v1/carrack/");
     for route in ROUTES.iter().filter(|route| is_consuls(route.path) && !route.is_vault_api) {
         let is_known_to_agents = agent_api::ROUTES.iter().any(|(_, path, _)| *path == route.path);
-        let by_agent = match (is_known_to_agents, routes::is_forwarded_to_server(route.path)) {
+        let by_agent = match (is_known_to_agents, is_forwarded_to_server(route.path)) {
             (true, _) => "served from memory",
             (false, true) => "forwarded to a server",
             (false, false) => "not available",

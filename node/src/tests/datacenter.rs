@@ -8,7 +8,7 @@ use axum::{
     extract::ConnectInfo,
     http::{HeaderMap, Request, StatusCode},
 };
-use carrack_api::http::{ApiState, Listener, router};
+use carrack_api::http::{ApiState, Listener, RouteKeys, router};
 use carrack_base::config::{self, Layers, Purpose};
 use carrack_server::ServerPorts;
 use carrack_startup::{Server, StartMode};
@@ -85,7 +85,7 @@ impl Datacenter {
         let ports = ServerPorts { fatal, ..ServerPorts::for_host().unwrap() };
         let server = Server::start(config, StartMode::Bootstrap, ports).await.unwrap();
 
-        let api_state = ApiState::new(server.context().clone());
+        let api_state = ApiState::new(server.context().clone(), RouteKeys::new(server.keys()));
         let datacenter = Self { server, api_state, management: String::new(), directory };
         datacenter.until(|datacenter| datacenter.server.context().issuance.service.issuer().is_some()).await;
         datacenter

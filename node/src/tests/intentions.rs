@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_client::header::WARNINGS;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
@@ -571,4 +572,27 @@ async fn write_wakes_only_the_watchers_of_its_destination() {
     let (cache, ()) = tokio::time::timeout(Duration::from_secs(45), both).await.unwrap();
     let woken_by_other = cache.iter().filter(|response| pairs(&response.json()["cache"]) != ["web => cache", "* => *"]);
     assert_eq!(woken_by_other.count(), 0, "of {EACH}; only the wildcard write may wake them");
+}
+
+#[tokio::test]
+async fn dropped_traffic_marks_the_edges_and_the_mtls_status_of_its_namespace() {
+    let datacenter = Datacenter::begin().await;
+    let feed = &datacenter.server.context().agent_feed;
+    datacenter.put("/v1/namespace").managed().json(&json!({ "Name": "other" })).ok().await;
+
+    feed.traffic.note_dropped("default");
+    feed.port_traffic.note_dropped("shop");
+
+    // The replicated state has the marks, so they outlast this server.
+    let replica = &datacenter.server.context().replica;
+    datacenter.until(|_| replica.state().state.access().dropped_traffic().count() == 2).await;
+
+    for (namespace, is_incomplete) in [("default", true), ("*", true), ("other", false)] {
+        let edges = datacenter.get(&format!("/v1/carrack/edges?ns={namespace}")).managed().expect(200).await;
+        assert_eq!(edges.header(WARNINGS).contains("incomplete_traffic"), is_incomplete, "{namespace}");
+    }
+    for (namespace, is_incomplete) in [("shop", true), ("other", false)] {
+        let status = datacenter.get(&format!("/v1/carrack/mtls?kubernetes-namespace={namespace}")).managed().ok().await;
+        assert_eq!(status[0]["Problems"].to_string().contains("has dropped"), is_incomplete, "{status}");
+    }
 }

@@ -1,13 +1,11 @@
 //! Checks the HTTP API for vulnerabilities that were found in other products (`docs/reference/advisories.md`).
 
 use carrack_api::http::{
-    request::{
-        authorization::RoutePermission,
-        body::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
-    },
+    request::authorization::RoutePermission,
     routes::{ROUTES, Route},
 };
 use carrack_authority::access::acl::token::secret_digest;
+use carrack_http::request::body::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
 use serde_json::json;
 use uuid::Uuid;
 

@@ -1,16 +1,13 @@
 //! Opens the files that a configuration names, with the same readers that a server or an agent uses.
 
-use std::path::Path;
-
-use carrack_agent::file_feed::read_token_file;
+use carrack_agent_api::configured_files::read_error;
 use carrack_base::{
-    config::{Config, agent::AgentConfig, key_encryption::WrappingKey},
+    config::{Config, key_encryption::WrappingKey},
     data_directory::is_initialized,
-    input_file::{self, read_text_blocking},
+    input_file,
     system::SystemClock,
     tls::identity::ServerIdentity,
 };
-use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_ports::{WallClock, error_chain::format_chain};
 use carrack_server::{enroll::join_secret::JoinSecret, key_encryption::check_settings};
 
@@ -57,26 +54,4 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
     }
 
     problems
-}
-
-/// Returns one message for each file that the agent cannot use.
-pub fn unusable_agent_files(config: &AgentConfig) -> Vec<String> {
-    let bearer_token = config.socket.iter().filter_map(|socket| socket.bearer_token_file.as_deref());
-    let mut problems = Vec::from_iter(bearer_token.filter_map(|path| read_error("socket.bearer_token_file", path)));
-
-    let definitions_token = config.definitions.as_ref().and_then(|source| source.token_file.as_deref());
-    problems.extend(definitions_token.and_then(|path| read_token_file(path).err()).map(|error| format_chain(&error)));
-
-    for table in &config.files {
-        problems.extend(read_token_file(&table.token_file).err().map(|error| format_chain(&error)));
-        let password = table.files.pkcs12_password_file.as_deref();
-        problems.extend(password.and_then(|path| read_error("files.pkcs12_password_file", path)));
-    }
-
-    problems
-}
-
-fn read_error(setting: &str, path: &Path) -> Option<String> {
-    let error = read_text_blocking(path, TOKEN_BYTES_MAX).err()?;
-    Some(format!("cannot read {setting} {}: {error}", path.display()))
 }

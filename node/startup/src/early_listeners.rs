@@ -10,6 +10,10 @@ use carrack_base::{
     telemetry::{labels::Port, metrics::Metrics},
     tls::acceptor::{Acceptor, ConnectionLimits},
 };
+use carrack_http::{
+    listen::{ACCEPT_QUEUE_MAX, ListenError, bind_optional},
+    serve::serve,
+};
 use carrack_server::ports::ServerPorts;
 use tokio::{
     sync::{mpsc, watch},
@@ -17,7 +21,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::listeners::{ACCEPT_QUEUE_MAX, ListenError, STANDARD_LISTENER_COUNT, bind_optional, wait_for_stop};
+use super::listeners::{STANDARD_LISTENER_COUNT, wait_for_stop};
 
 /// The plain HTTP listeners of a starting server. Dropping the value closes them.
 pub(super) struct EarlyListeners {
@@ -46,7 +50,7 @@ impl EarlyListeners {
             // This task exits by itself once the acceptor has stopped and the accepted connections are served.
             tokio::spawn(async move {
                 let never_stopped = watch::Sender::new(false);
-                http::serve::serve(router, ReceiverStream::new(connections), never_stopped.subscribe(), entropy).await;
+                serve(router, ReceiverStream::new(connections), never_stopped.subscribe(), entropy).await;
             });
 
             early.acceptors.spawn(async move {

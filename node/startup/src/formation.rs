@@ -16,15 +16,15 @@ use carrack_authority::{
 use carrack_base::{
     config::{Config, Recovery},
     data_directory::{DataDirectory, NodeIdentity},
-    file_worker,
-    keys::{serial::random_serial, server_keys::ServerCredential},
-    log,
+    file_worker, log,
     telemetry::labels::Port,
     tls::{
         acceptor::{Acceptor, ConnectionLimits},
-        identity::ServerIdentity,
+        identity::{ServerCredential, ServerIdentity},
     },
 };
+use carrack_http::listen::{accept, bind};
+use carrack_keys::serial::random_serial;
 use carrack_ports::error_chain::describe;
 use carrack_server::{
     backup::directory::backup_of,
@@ -39,7 +39,7 @@ use tokio::{sync::watch, task::JoinSet, time::sleep};
 use uuid::Uuid;
 
 use super::{
-    listeners::{STANDARD_LISTENER_COUNT, accept, bind, serve_routes},
+    listeners::{STANDARD_LISTENER_COUNT, serve_routes},
     server::OPENING,
     start::ServerBuilder,
     start_error::StartError,
@@ -262,9 +262,10 @@ impl Candidate<'_> {
 
         let mut failures = Vec::new();
         for address in members {
-            match client.join(address, joiner.request(&config.node_name, keys)?).await {
+            match client.join(address, joiner.request(&config.node_name, &keys.tls())?).await {
                 Ok(response) => {
-                    let identity = joiner.accept((&config.datacenter, &config.node_name), address, keys, &response)?;
+                    let identity =
+                        joiner.accept((&config.datacenter, &config.node_name), address, &keys.tls(), &response)?;
                     return Ok(Round::Joined(identity));
                 }
                 Err(reason) => failures.push(format!("{address}: {reason}")),

@@ -2,18 +2,15 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use carrack_base::{
-    local_sockets::UnixSockets, log, network::relay::RelayTcp, open_files::OpenFileLimit, system::SystemEntropy,
-};
+use carrack_base::{local_sockets::UnixSockets, log, open_files::OpenFileLimit, system::SystemEntropy};
 use carrack_ports::Entropy;
 use carrack_proxy::{
-    ProxyError,
+    MonitoringServer, ProxyError,
     gateway::{CONNECTIONS_MAX, CatalogOptions, Gateway, GatewayRegistration, RouteTable, RouteTableError},
     listen,
+    network::RelayTcp,
 };
 use tokio::{sync::Notify, task::JoinSet, time::timeout};
-
-use super::MonitoringServer;
 
 /// The interval at which the route file is read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

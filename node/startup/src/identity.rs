@@ -55,7 +55,7 @@ impl ServerBuilder {
     pub(super) async fn new_primary(&self, data: &DataDirectory) -> Result<NodeIdentity, StartError> {
         self.check_may_create(true).await?;
         // An earlier attempt to bootstrap as a secondary may have left a federation token behind.
-        self.keys.delete_federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
+        self.keys.federation_token().delete_federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
         self.new_datacenter(data, None)
     }
 
@@ -70,7 +70,7 @@ impl ServerBuilder {
         let token = self.with_configured_addresses(token);
         self.primary_contact(token.clone()).fetch_primary().await?;
 
-        let stored = self.keys.store_federation_token(&token.expose_text());
+        let stored = self.keys.federation_token().store_federation_token(&token.expose_text());
         stored.map_err(|error| StartError::OwnKeys(error.into()))?;
         self.new_datacenter(data, Some(&token.trust_domain))
     }
@@ -128,11 +128,15 @@ impl ServerBuilder {
             return Ok(());
         }
 
-        self.keys.store_federation_token(&token.expose_text()).map_err(|error| StartError::OwnKeys(error.into()))
+        self.keys
+            .federation_token()
+            .store_federation_token(&token.expose_text())
+            .map_err(|error| StartError::OwnKeys(error.into()))
     }
 
     fn stored_federation_token(&self) -> Result<Option<FederationTokenText>, StartError> {
-        let text = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
+        let text =
+            self.keys.federation_token().federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
         text.map(|text| text.parse().map_err(|error: BadToken| StartError::OwnKeys(error.into()))).transpose()
     }
 
@@ -194,7 +198,7 @@ impl ServerBuilder {
 
         // A supervisor may resend an old token, so store the replacement only after the primary has accepted it.
         let primary = self.primary_contact(replacement.clone()).fetch_primary().await?;
-        let written = self.keys.store_federation_token(&replacement.expose_text());
+        let written = self.keys.federation_token().store_federation_token(&replacement.expose_text());
         written.map_err(|error| StartError::OwnKeys(error.into()))?;
         Ok(Some(primary))
     }
@@ -262,7 +266,7 @@ impl ServerBuilder {
         let store = data.load_or_create_store_id(|| self.random_store())?;
         let clock = self.tls_clock();
         let joiner = JoiningServer { addresses: self.addresses(), store, supports: self.ports.supports };
-        Ok(join(token, &joiner, &self.keys, &self.ports.network, &clock).await?)
+        Ok(join(token, &joiner, &self.keys.tls(), &self.ports.network, &clock).await?)
     }
 
     pub(super) fn check_identity(&self, identity: &NodeIdentity) -> Result<(), StartError> {

@@ -9,12 +9,12 @@ use carrack_authority::{
     cluster::formation::{initial_quorum, may_create_ca},
     id::Revision,
 };
-use carrack_base::{config::FormationSettings, input_file::read_text, log};
+use carrack_base::{config::FormationSettings, identifiers::parse_uuid, input_file::read_text, log};
 use carrack_raft::AppliedState;
 use carrack_server::{
     context::ServerContext,
     reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
-    service::{login::initial::InitialAuth, parse_uuid},
+    service::login::initial::InitialAuth,
 };
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;

@@ -1,11 +1,10 @@
-//! Assembles and starts a server, an agent or a gateway. This is the only crate that wires the components together.
+//! Assembles and starts a server or a gateway. This is the only crate that wires a server's components together.
 //! The other crates provide components that do not depend on the whole.
 //!
 //! Start reading at `start.rs`. A server opens its data directory and its key store, and determines its identity
 //! (`identity.rs`, `formation.rs`). It then binds its listeners (`listeners.rs`), opens the Raft log, migrates old data
 //! (`migration.rs`), starts serving, and spawns its background tasks (`tasks.rs`). `server.rs` has the shutdown sequence.
 
-mod agent;
 mod configured_files;
 mod early_listeners;
 mod formation;
@@ -16,7 +15,6 @@ mod injection;
 mod key_store;
 mod listeners;
 mod migration;
-mod monitoring_server;
 mod other_servers;
 mod recorded_addresses;
 mod recover;
@@ -27,11 +25,9 @@ mod tasks;
 mod tls_clock;
 
 pub use self::{
-    agent::{Agent, AgentOptions, AgentPorts, AgentStartError},
-    configured_files::{unusable_agent_files, unusable_server_files},
+    configured_files::unusable_server_files,
     formation::PrimaryToken,
     gateway::{GatewayOptions, GatewayStartError, RunningGateway},
-    monitoring_server::MonitoringServer,
     recover::{RecoverError, RecoverOptions, Recovered, drill, recover},
     server::Server,
     start::{StartMode, advertised_addresses},

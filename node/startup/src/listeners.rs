@@ -1,9 +1,12 @@
 //! The listeners of a server. They are bound before the Raft log is opened, served once all components exist, and
 //! closed first at shutdown.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc};
 
-use carrack_api::{grpc, http, injection, mesh_ca, wan, wan::WanService};
+use carrack_api::{
+    grpc, http, injection, mesh_ca,
+    wan::{self, WanService},
+};
 use carrack_base::{
     config, log,
     network::{Listen, Network},
@@ -13,18 +16,20 @@ use carrack_base::{
         acceptor::{Acceptor, ConnectionLimits},
         client::Alpn,
         clock::TlsClock,
-        connection::Connection,
         identity::ServerIdentity,
-        raft_port::attach_peer_server,
     },
 };
-use carrack_ports::BoxedStream;
-use carrack_server::{cluster::transport::Transport, context::ServerContext};
-use tokio::{
-    sync::{mpsc, watch},
-    task::JoinSet,
+use carrack_http::{
+    listen::{AcceptedConnections, ListenError, accept, bind, bind_optional},
+    serve::serve,
 };
-use tokio_stream::{StreamExt, wrappers::ReceiverStream};
+use carrack_server::{
+    cluster::{raft_port::attach_peer_server, transport::Transport},
+    context::ServerContext,
+    keys::{Keyring, text::KeyPurpose},
+};
+use tokio::{sync::watch, task::JoinSet};
+use tokio_stream::StreamExt;
 use tonic::service::{Routes, interceptor::InterceptedService};
 
 use super::{
@@ -32,25 +37,9 @@ use super::{
     server::{ServerTasks, StopSignals},
 };
 
-/// The maximum number of accepted connections that wait to be served. The queue absorbs a burst while the server is
-/// busy.
-pub(super) const ACCEPT_QUEUE_MAX: usize = 64;
-
 /// The number of listeners that always get a share of the open files, in addition to Raft: WAN, gRPC, HTTP, HTTPS and
 /// metrics. The Linkerd, Istio and bundle listeners are rarely used, and count only if enabled.
 pub(super) const STANDARD_LISTENER_COUNT: usize = 5;
-
-/// A listener cannot be opened.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "cannot listen on {address} for {port}: set `listen.{port}` to another address, or stop the process that is \
-     using the address"
-)]
-pub struct ListenError {
-    pub port: Port,
-    pub address: SocketAddr,
-    pub source: io::Error,
-}
 
 /// The listeners through which the servers of a datacenter reach each other, bound but not yet served.
 pub(super) struct PeerListeners {
@@ -77,8 +66,6 @@ pub(super) struct ClientListeners {
     /// The settings of the admission webhook on the HTTPS listener.
     injection: Option<carrack_inject::Settings>,
 }
-
-pub(super) type AcceptedConnections = ReceiverStream<io::Result<Connection<BoxedStream>>>;
 
 /// Divides the open files among the configured listeners.
 pub(super) fn fd_quotas(listen: &config::Listen, open_files: OpenFileLimit) -> ListenerFdQuotas {
@@ -171,7 +158,7 @@ impl ClientListeners {
         transport: &Arc<Transport>,
         clock: &TlsClock,
         wan: WanService,
-        api_state: Arc<http::ApiState>,
+        (api_state, keys): (Arc<http::ApiState>, &Keyring),
         tasks: &mut JoinSet<()>,
     ) {
         let quota = self.quotas.other;
@@ -212,7 +199,7 @@ impl ClientListeners {
             let acceptor = Acceptor::public_with_tls12(Port::Bundle, leaf.tls_identity.clone(), clock, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             let router = http::router(&api_state, http::Listener::Bundle);
-            tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
+            tasks.spawn(serve(router, accepted, stopped.clone(), context.entropy.clone()));
         }
 
         let plain = |port, limits| Acceptor::plain(port, limits, metrics.clone());
@@ -233,43 +220,18 @@ impl ClientListeners {
         ] {
             if let Some(listener) = listener {
                 let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
-                let mut router = carrack_ui::mount(http::router(&api_state, kind), context, kind);
+                let mut router =
+                    carrack_ui::mount(http::router(&api_state, kind), context, kind, keys.text(KeyPurpose::UiSession));
                 if let Some(settings) = self.injection.as_ref().filter(|_| kind == http::Listener::Https) {
                     router = injection::mount(router, settings.clone(), context.clone());
                 }
 
-                tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
+                tasks.spawn(serve(router, accepted, stopped.clone(), context.entropy.clone()));
             }
         }
 
         tasks.spawn(keep_leaves_fresh(api_state, stopped));
     }
-}
-
-pub(super) async fn bind(
-    network: &dyn Network,
-    port: Port,
-    address: SocketAddr,
-) -> Result<Box<dyn Listen>, ListenError> {
-    network.listen(address).await.map_err(|source| ListenError { port, address, source })
-}
-
-pub(super) async fn bind_optional(
-    network: &dyn Network,
-    port: Port,
-    address: Option<SocketAddr>,
-) -> Result<Option<Box<dyn Listen>>, ListenError> {
-    match address {
-        Some(address) => bind(network, port, address).await.map(Some),
-        None => Ok(None),
-    }
-}
-
-/// Spawns the acceptor and returns its stream of connections. The acceptor exits when the stream is dropped.
-pub(super) fn accept(acceptor: Acceptor, listener: Box<dyn Listen>, tasks: &mut JoinSet<()>) -> AcceptedConnections {
-    let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
-    tasks.spawn(acceptor.run(listener, accepted));
-    ReceiverStream::new(connections)
 }
 
 async fn serve_raft(context: Arc<ServerContext>, accepted: AcceptedConnections, stopped: watch::Receiver<bool>) {

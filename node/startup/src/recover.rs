@@ -15,13 +15,9 @@ use carrack_authority::{
 use carrack_base::{
     config::key_encryption::KeyEncryptionSettings,
     data_directory::{DataDirectory, DataDirectoryError, DirectoryState, NodeIdentity},
-    keys::{
-        server_keys::ServerKeys,
-        store::{KeyStore, MemoryKeyStore},
-    },
+    keys::store::{KeyStore, MemoryKeyStore},
     tls::{any_server::probe_unverified_server_id, clock::TlsClock},
 };
-use carrack_integrations::provider::BuiltinProvider;
 use carrack_raft::StoreImport;
 use carrack_server::{
     ServerPorts,
@@ -30,6 +26,7 @@ use carrack_server::{
         recover::{RecoveredServer, UnlockedBackup, first_node_and_index},
     },
     key_encryption::{KeyEncryptionError, KeyStoreOpener},
+    keys::Keyring,
     reconciler::StepError,
 };
 use futures::future::join_all;
@@ -80,7 +77,8 @@ pub async fn recover(
     options: &RecoverOptions,
     ports: &ServerPorts,
 ) -> Result<Recovered, RecoverError> {
-    let data = Arc::new(DataDirectory::new(&options.data_dir, (ports.open_storage)(&options.data_dir)?));
+    let storage = (ports.open_storage)(&options.data_dir)?;
+    let data = Arc::new(DataDirectory::new(&options.data_dir, storage.clone()));
 
     let note_prefix = format!("backup of cluster {} at index {}, as server ", backup.head.cluster, backup.head.index);
     let earlier_node =
@@ -96,7 +94,7 @@ pub async fn recover(
     ensure_no_server_responds(&backup.state, options, ports).await?;
 
     let opener = KeyStoreOpener::new(&options.key_encryption, &ports.entropy, &ports.workers)?;
-    let (keys, encryption) = opener.open(&data, &data.keys().map_err(KeyEncryptionError::from)?).await?;
+    let (keys, encryption) = opener.open(&data, &storage.keys().map_err(KeyEncryptionError::from)?).await?;
 
     data.write_recovery_note(&format!("{note_prefix}{node}\n"))?;
     let (identity, _) =
@@ -178,13 +176,10 @@ async fn write_store(
     let identity =
         NodeIdentity { cluster: cluster.id, datacenter, trust_domain, node, name: options.name.clone(), store };
 
-    let keys = Arc::new(ServerKeys::new(keys, ports.key_factory.clone(), ports.sealer.clone()));
-    let builtin =
-        BuiltinProvider::new(ports.key_factory.clone(), ports.sealer.clone(), keys.clone(), ports.entropy.clone());
+    let keys = Keyring::new(keys, ports);
     let server = RecoveredServer {
         identity: &identity,
         addresses: &options.addresses,
-        builtin: &builtin,
         keys: &keys,
         entropy: &*ports.entropy,
         now: ports.wall_clock.now(),
@@ -196,7 +191,7 @@ async fn write_store(
         node,
         store,
         address: options.addresses.raft.clone(),
-        engine: data.log(),
+        engine: (ports.log_engine)(data.log_path()),
         files: data.snapshots()?,
         workers: ports.workers.clone(),
         fatal: ports.fatal.clone(),

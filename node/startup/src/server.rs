@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::time::format_short_duration;
 use carrack_base::{config::Config, data_directory::DataDirectory, log};
-use carrack_server::{ServerPorts, context::ServerContext};
+use carrack_server::{ServerPorts, context::ServerContext, keys::Keyring};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};
@@ -25,6 +25,7 @@ pub(super) const OPENING: &str = "opening the data directory and connecting to t
 /// A running server.
 pub struct Server {
     pub(super) context: Arc<ServerContext>,
+    pub(super) keys: Keyring,
     pub(super) config: Config,
     pub(super) stop: StopSignals,
     pub(super) tasks: Mutex<ServerTasks>,
@@ -68,6 +69,11 @@ impl Server {
     /// Returns the state that the server's API handlers share.
     pub fn context(&self) -> &Arc<ServerContext> {
         &self.context
+    }
+
+    /// Returns the server's keys, with which tests act as an attacker who has stolen them.
+    pub fn keys(&self) -> &Keyring {
+        &self.keys
     }
 
     pub fn config(&self) -> &Config {

@@ -8,31 +8,29 @@ use std::{
 
 use carrack_api::{
     grpc,
-    http::ApiState,
+    http::{ApiState, RouteKeys},
     wan::{WanParts, WanService},
 };
 use carrack_authority::{cluster::member::Addresses, id::Revision};
 use carrack_base::{
     config::Config,
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
-    keys::{pool::SigningPool, server_keys::ServerKeys},
     log,
     open_files::ListenerFdQuotas,
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::{clock::TlsClock, wan_dialer::WanDialer},
 };
 use carrack_federation::secondary::SecondaryStatus;
-use carrack_integrations::{
-    auth::{
-        jwt::key_cache::JwksCache,
-        kubernetes::{
-            Kubernetes, Pod,
-            mesh::{Mesh, Meshes},
-        },
-        oidc::Oidc,
+use carrack_http::listen::ListenError;
+use carrack_integrations::auth::{
+    jwt::key_cache::JwksCache,
+    kubernetes::{
+        Kubernetes, Pod,
+        mesh::{Mesh, Meshes},
     },
-    provider::{BuiltinProvider, Providers, external::ExternalProviderPorts},
+    oidc::Oidc,
 };
+use carrack_keys::pool::SigningPool;
 use carrack_raft::{
     Replica, ReplicaOptions, ReplicaPorts, Tuning,
     ports::{AuditSink, ListenerProbe},
@@ -62,6 +60,7 @@ use carrack_server::{
         service::{IssuanceService, jwt_svid::JwtSvidIssuer},
     },
     key_encryption::KeyEncryption,
+    keys::{Keyring, text::KeyPurpose},
     ports::ServerPorts,
     service::login::{LoginContext, oidc::SignInService},
     settings::Settings,
@@ -75,7 +74,7 @@ use super::{
     early_listeners::EarlyListeners,
     formation::PrimaryToken,
     injection, key_store,
-    listeners::{ClientListeners, ListenError, PeerListeners, fd_quotas},
+    listeners::{ClientListeners, PeerListeners, fd_quotas},
     migration::{self, exit_if_needed_after_joining},
     other_servers, recorded_addresses,
     server::{Server, ServerTasks, StopSignals},
@@ -120,8 +119,9 @@ pub(super) async fn start(
     };
     let injection = injection::load_settings(&config).await?;
 
-    let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.open_storage)(&config.data_dir)?));
-    let key_files = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
+    let storage = (ports.open_storage)(&config.data_dir)?;
+    let data = Arc::new(DataDirectory::new(&config.data_dir, storage.clone()));
+    let key_files = storage.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let is_restored = matches!(start, StartMode::Restored);
     let reattach_with = if let StartMode::Reattach(token) = &start { Some(token.clone()) } else { None };
 
@@ -136,7 +136,7 @@ pub(super) async fn start(
     };
 
     let (store, key_encryption) = key_store::open(&config, &ports, (&data, &key_files), &progress).await?;
-    let keys = Arc::new(ServerKeys::new(store, ports.key_factory.clone(), ports.sealer.clone()));
+    let keys = Keyring::new(store, &ports);
 
     let builder = ServerBuilder {
         config,
@@ -159,7 +159,7 @@ pub(super) async fn start(
 pub(super) struct ServerBuilder {
     pub(super) config: Config,
     pub(super) ports: ServerPorts,
-    pub(super) keys: Arc<ServerKeys>,
+    pub(super) keys: Keyring,
     key_encryption: Option<Arc<KeyEncryption>>,
     pub(super) metrics: Arc<Metrics>,
     /// The condition that the starting server is waiting for.
@@ -236,7 +236,7 @@ impl ServerBuilder {
 
         let mut tasks = ServerTasks::default();
         let clock = opened.clock.tls();
-        let api_state = ApiState::new(context.clone());
+        let api_state = ApiState::new(context.clone(), RouteKeys::new(&self.keys));
         let routes = grpc::routes(&context, &api_state);
         let is_empty = context.replica.state().state.cluster().identity().is_none();
 
@@ -260,7 +260,14 @@ impl ServerBuilder {
         let log = self.log(&context);
         let wan = self.wan_service(&context, &log);
         client_listeners.take_over(early).await;
-        client_listeners.serve(&context, &opened.transport, &clock, wan, api_state, &mut tasks.all_but_raft);
+        client_listeners.serve(
+            &context,
+            &opened.transport,
+            &clock,
+            wan,
+            (api_state, &self.keys),
+            &mut tasks.all_but_raft,
+        );
 
         if context.identity.node == FIRST_NODE && !context.replica.is_initialized().await? {
             context.replica.initialize(&self.config.advertise.raft.to_string()).await?;
@@ -278,7 +285,7 @@ impl ServerBuilder {
             tasks.all_but_raft.spawn(https.reload_periodically(context.stopped.clone()));
         }
 
-        Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
+        Ok(Server { context, keys: self.keys, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
     }
 
     async fn bind_client_listeners(&self, quotas: &ListenerFdQuotas) -> Result<ClientListeners, ListenError> {
@@ -300,7 +307,7 @@ impl ServerBuilder {
         data: Arc<DataDirectory>,
         is_first_start: bool,
     ) -> Result<OpenedServer, StartError> {
-        let credential = self.keys.server().map_err(|error| StartError::OwnKeys(error.into()))?;
+        let credential = self.keys.tls().server().map_err(|error| StartError::OwnKeys(error.into()))?;
         let taps = self.ports.taps.clone();
         let transport = Transport::new(identity.clone(), credential.as_ref(), data.clone(), taps);
         let transport = Arc::new(transport.map_err(StartError::OwnKeys)?);
@@ -332,7 +339,7 @@ impl ServerBuilder {
         }
         if is_first_start {
             // A directory with an identity but no key counts as damaged, and the founder has no other key yet.
-            self.keys.sealing().map_err(|error| StartError::OwnKeys(error.into()))?;
+            self.keys.tls().sealing_recipient().map_err(|error| StartError::OwnKeys(error.into()))?;
         }
         data.write_identity(&identity)?;
 
@@ -370,7 +377,7 @@ impl ServerBuilder {
 
     /// Creates the gRPC service that handles requests from other datacenters.
     fn wan_service(&self, context: &Arc<ServerContext>, log: &Arc<ReplicaLog>) -> WanService {
-        let providers = context.providers.clone();
+        let providers = self.keys.roots().providers().clone();
         let replica = context.replica.clone();
         let signer = ProviderSigner { providers, replica, entropy: self.ports.entropy.clone() };
         let signer = Arc::new(signer);
@@ -419,7 +426,7 @@ impl ServerBuilder {
         };
 
         let ports = ReplicaPorts {
-            engine: data.log(),
+            engine: (self.ports.log_engine)(data.log_path()),
             files: data.snapshots()?,
             workers: self.ports.workers.clone(),
             dialer: Arc::new(transport.dialer(self.ports.network.clone(), clock, &self.metrics)),
@@ -471,25 +478,23 @@ impl ServerBuilder {
         .with_rollback(opened.rollback.clone());
 
         let topics = Arc::new(Topics::new(replica.clone(), self.config.acl.token_staleness_max));
-        let builtin = self.builtin();
         let entropy = self.ports.entropy.clone();
         let api_servers = self.ports.api_servers.clone();
-        let kubernetes =
-            Kubernetes::new(self.keys.clone(), entropy, Pod::from_env(), api_servers).with_meshes(self.meshes());
-        let oidc = Oidc::new(self.keys.clone(), self.ports.entropy.clone(), self.ports.identity_providers.clone());
+        let kubernetes = Kubernetes::new(self.keys.method_secrets(), entropy, Pod::from_env(), api_servers)
+            .with_meshes(self.meshes());
+        let oidc =
+            Oidc::new(self.keys.method_secrets(), self.ports.entropy.clone(), self.ports.identity_providers.clone());
 
         Arc::new(ServerContext {
             login: LoginContext {
                 platform_keys: JwksCache::new(self.ports.identity_providers.clone()),
-                sign_in: SignInService::new(oidc),
+                sign_in: SignInService::new(oidc, self.keys.text(KeyPurpose::OidcState)),
                 selectors: Default::default(),
                 kubernetes: Arc::new(kubernetes),
             },
-            keys: self.keys.clone(),
             replica,
             entropy: self.ports.entropy.clone(),
-            providers: Providers::new(builtin.clone(), &self.ports.providers, self.external_ports()),
-            builtin_provider: builtin,
+            provider_status: self.keys.provider_status(),
             metrics: metrics.clone(),
             issuance: IssuanceContext {
                 key_factory: self.ports.key_factory.clone(),
@@ -562,7 +567,7 @@ impl ServerBuilder {
         let server = (opened.identity.datacenter.clone(), opened.identity.node);
         let replica = opened.replica.clone();
         let primary = Arc::new(PrimaryWanClient(channels.clone()));
-        let keys = JwtKeys::new(server, self.config.jwt.key_kind, replica, self.keys.clone(), primary);
+        let keys = JwtKeys::new(server, self.config.jwt.key_kind, replica, self.keys.jwt(), primary);
         JwtSvidIssuer { keys, issuer: self.config.jwt.issuer.clone() }
     }
 
@@ -574,19 +579,6 @@ impl ServerBuilder {
             configured: self.config.server_addresses.iter().map(ToString::to_string).collect(),
             dialer: transport.any_dialer(self.ports.network.clone(), &clock.tls()),
             peers: transport.peers.clone(),
-        }
-    }
-
-    fn builtin(&self) -> Arc<BuiltinProvider> {
-        let ServerPorts { key_factory, sealer, entropy, .. } = &self.ports;
-        Arc::new(BuiltinProvider::new(key_factory.clone(), sealer.clone(), self.keys.clone(), entropy.clone()))
-    }
-
-    fn external_ports(&self) -> ExternalProviderPorts {
-        ExternalProviderPorts {
-            key_factory: self.ports.key_factory.clone(),
-            entropy: self.ports.entropy.clone(),
-            workers: self.ports.workers.clone(),
         }
     }
 

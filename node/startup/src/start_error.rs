@@ -6,6 +6,7 @@ use carrack_authority::{id::NodeId, spiffe::Name};
 use carrack_base::{
     data_directory::DataDirectoryError, keys::store::KeyStoreError, tls::identity::CertificateFileError,
 };
+use carrack_http::listen::ListenError;
 use carrack_raft::{InitializeError, OpenError};
 use carrack_server::{
     enroll::{join::JoinError, join_primary::JoinPrimaryError, join_secret::JoinSecretError},
@@ -13,7 +14,7 @@ use carrack_server::{
     reconciler::StepError,
 };
 
-use super::{injection::InjectionConfigError, listeners::ListenError};
+use super::injection::InjectionConfigError;
 
 /// The reason why a server could not start.
 #[derive(Debug, thiserror::Error)]

@@ -113,7 +113,8 @@ impl ServerBuilder {
         }
 
         reconcilers.extend(
-            BackupTask::new(context.clone(), self.config.backup.clone()).map(|task| Arc::new(task) as Arc<dyn Task>),
+            BackupTask::new(context.clone(), self.keys.backup_signer(), self.config.backup.clone())
+                .map(|task| Arc::new(task) as Arc<dyn Task>),
         );
         reconcilers.push(Arc::new(JwtKeyTask::new(context.clone())));
         if let Some(remove_after) = self.config.agent_remove_after {
@@ -123,7 +124,7 @@ impl ServerBuilder {
         reconcilers.push(Arc::new(OffboardingTask(context.clone())));
         reconcilers.push(Arc::new(CatalogNodesTask(context.clone())));
         reconcilers.push(Arc::new(NearestDatacentersTask(context.clone())));
-        reconcilers.extend(carrack_server::crl::tasks(context, self.keys.clone()));
+        reconcilers.extend(carrack_server::crl::tasks(context, self.keys.issuers(), self.keys.roots()));
 
         if let Some(task) = PublishWebhookCaTask::new(context.login.kubernetes.clone(), &self.config.inject) {
             reconcilers.push(Arc::new(task));
@@ -133,7 +134,7 @@ impl ServerBuilder {
         reconcilers.push(Arc::new(SecondPrimaryTask(context.clone())));
         reconcilers.push(Arc::new(SuccessionTask::new(context.clone())));
         reconcilers.push(Arc::new(RollbackTask(context.clone())));
-        reconcilers.push(Arc::new(SwitchoverTask(context.clone())));
+        reconcilers.push(Arc::new(SwitchoverTask { context: context.clone(), keys: self.keys.roots() }));
         reconcilers
             .push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), held_since: Default::default() }));
         if let Some(contact) = self.reattachment_contact(&opened.identity)? {
@@ -190,45 +191,45 @@ impl ServerBuilder {
         bootstrap_settings: Option<BootstrapSettings>,
     ) -> Vec<Arc<dyn Task>> {
         let OpenedServer { identity, transport, .. } = opened;
-        let ServerContext { replica, builtin_provider: builtin, .. } = &**context;
+        let replica = &context.replica;
+        let providers = self.keys.roots().providers().clone();
         let entropy = self.ports.entropy.clone();
-        let keys = self.keys.clone();
-        let initialize = Arc::new(InitializeTask { replica: replica.clone(), providers: context.providers.clone() });
+        let initialize = Arc::new(InitializeTask { replica: replica.clone(), providers: providers.clone() });
 
         vec![
             Arc::new(BootstrapTask {
                 identity: identity.clone(),
                 settings: bootstrap_settings,
                 replica: replica.clone(),
-                builtin: builtin.clone(),
-                keys: keys.clone(),
+                server_ca: self.keys.server_ca(),
+                keys: self.keys.tls(),
                 entropy: entropy.clone(),
             }),
             AfterInitialSetup::wrap(initialize, context, &self.config.formation),
             Arc::new(SignTask {
                 replica: replica.clone(),
                 entropy,
-                builtin: builtin.clone(),
-                providers: context.providers.clone(),
+                server_ca: self.keys.server_ca(),
+                providers: providers.clone(),
                 server_certificate_ttl: SERVER_CERTIFICATE_TTL,
             }),
-            Arc::new(SealTask { replica: replica.clone(), builtin: builtin.clone() }),
-            Arc::new(ReviewerTokensTask { replica: replica.clone(), keys: context.keys.clone() }),
+            Arc::new(SealTask { replica: replica.clone(), resealer: self.keys.resealer() }),
+            Arc::new(ReviewerTokensTask { replica: replica.clone(), keys: self.keys.method_secrets() }),
             Arc::new(ServiceAccountsTask::new(replica.clone(), context.login.kubernetes.clone())),
             Arc::new(PublishServerCaTask::new(context.clone())),
             Arc::new(RotateTask {
                 replica: replica.clone(),
-                providers: context.providers.clone(),
+                providers: providers.clone(),
                 entropy: self.ports.entropy.clone(),
                 presence: context.cluster.presence.clone(),
                 polled_refresh_hint: context.settings.polled_refresh_hint,
             }),
-            Arc::new(ProviderHealthTask { replica: replica.clone(), providers: context.providers.clone() }),
-            Arc::new(PruneTask { replica: replica.clone(), providers: context.providers.clone() }),
-            Arc::new(CompromiseTask { replica: replica.clone(), builtin: builtin.clone() }),
+            Arc::new(ProviderHealthTask { replica: replica.clone(), providers: providers.clone() }),
+            Arc::new(PruneTask { replica: replica.clone(), providers: providers.clone() }),
+            Arc::new(CompromiseTask { replica: replica.clone(), server_ca: self.keys.server_ca() }),
             Arc::new(ServerCaTask {
                 replica: replica.clone(),
-                builtin: builtin.clone(),
+                server_ca: self.keys.server_ca(),
                 presence: context.cluster.presence.clone(),
             }),
             Arc::new(ForwardRevocationsTask { channels: context.federation.wan.clone() }),
@@ -247,7 +248,7 @@ impl ServerBuilder {
                 names: self.config.https.names.clone(),
                 renamed_at: Mutex::default(),
                 replica: replica.clone(),
-                keys: keys.clone(),
+                keys: self.keys.tls(),
                 transport: transport.clone(),
             }),
             Arc::new(RefreshHintTask {
@@ -260,7 +261,12 @@ impl ServerBuilder {
                 search: context.cluster.peer_discovery.clone(),
                 since: Mutex::default(),
             }),
-            Arc::new(OwnIssuerTask::new(identity.node, replica.clone(), keys, context.issuance.service.clone())),
+            Arc::new(OwnIssuerTask::new(
+                identity.node,
+                replica.clone(),
+                self.keys.issuers(),
+                context.issuance.service.clone(),
+            )),
         ]
     }
 
@@ -271,8 +277,9 @@ impl ServerBuilder {
         context: &ServerContext,
         clock: &TlsClock,
     ) -> Result<Option<Arc<dyn Task>>, StartError> {
-        let token = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
-        let keys = self.keys.clone();
+        let token =
+            self.keys.federation_token().federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
+        let keys = self.keys.federation_token();
         let network = self.ports.network.clone();
         let clock = clock.clone();
         let replica = context.replica.clone();
@@ -281,7 +288,9 @@ impl ServerBuilder {
 
     /// Adds the external WAN addresses from the federation token to the record of the primary.
     fn with_external_addresses(&self, mut primary: Datacenter) -> Result<Datacenter, StartError> {
-        if let Some(text) = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))? {
+        if let Some(text) =
+            self.keys.federation_token().federation_token().map_err(|error| StartError::OwnKeys(error.into()))?
+        {
             let token = text.parse::<FederationTokenText>().map_err(|error| StartError::OwnKeys(error.into()))?;
             token.add_wan_addresses(&mut primary);
         }
@@ -337,5 +346,4 @@ pub(super) fn start_streams(
     tasks.spawn(refresh_metrics(context.clone(), stopped.clone()));
     tasks.spawn(carrack_server::leader::pod_signer::run(context.clone()));
     tasks.spawn(carrack_server::pod_watch::run(context.clone()));
-    tasks.spawn(carrack_server::agent_feed::port_traffic::record(context.clone()));
 }

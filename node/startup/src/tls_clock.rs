@@ -31,7 +31,8 @@ impl CertificateClock {
             let wall_time = clock.wall_clock.now();
             let Some(replica) = clock.replica.get() else { return wall_time };
 
-            let cluster_time = replica.state().state.cluster().clock().without_wrong_jumps(replica.cluster_time());
+            let applied = replica.state();
+            let cluster_time = applied.state.cluster().clock().without_wrong_jumps(applied.cluster_time(), wall_time);
             cluster_time.max(wall_time)
         })
     }

@@ -11,7 +11,7 @@ use axum::{
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_base::tls::peer::ConnectionSlot;
 use carrack_client::{Endpoint, Request, Response, acl::PermissionCheck, endpoints::CHECK_PERMISSIONS, header};
-use carrack_server::audit::trail::RequestSource;
+use carrack_http::request::source::RequestSource;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tower::ServiceExt;

@@ -8,7 +8,8 @@ use axum::{
     http::{HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     response::Response,
 };
-use carrack_server::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail};
+use carrack_http::request::source::RequestSource;
+use carrack_server::audit::trail::{AuditAction, Refusal, RequestTrail};
 use tokio::time::timeout;
 
 use crate::{

@@ -28,10 +28,7 @@ use axum::{
     routing::{any, get},
 };
 use carrack_api::http::Listener;
-use carrack_server::{
-    context::ServerContext,
-    sealed_text::{KeyPurpose, TextKeyCache},
-};
+use carrack_server::{context::ServerContext, keys::text::TextKeyCache};
 use tokio::sync::Semaphore;
 
 use self::{api::Failure, browser::BrowserRequest, visit::Visit};
@@ -51,7 +48,7 @@ struct Ui {
 }
 
 /// Adds the UI to the API router of a listener, if that listener serves it.
-pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> Router {
+pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener, session_keys: TextKeyCache) -> Router {
     if !context.settings.serves_ui || !matches!(listener, Listener::LoopbackHttp | Listener::Https) {
         return api;
     }
@@ -60,7 +57,7 @@ pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> R
         api: api.clone(),
         context: context.clone(),
         is_tls: listener == Listener::Https,
-        session_keys: TextKeyCache::new(KeyPurpose::UiSession),
+        session_keys,
         pages: Semaphore::new(PAGES_MAX),
     });
     let handler = any(move |request: Request| async move {

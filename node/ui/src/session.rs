@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use axum::http::StatusCode;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{id::RequestId, time::Timestamp};
-use carrack_server::sealed_text::{TextKey, TextNonce};
+use carrack_server::keys::text::{TextKey, TextNonce};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zeroize::Zeroizing;

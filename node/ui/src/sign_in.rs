@@ -8,11 +8,13 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Redirect, Response},
 };
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::{
     cluster::{SignInRequest, UiLink},
     endpoints::{CREATE_SIGN_IN_LINK, LIST_OIDC_METHODS, LOG_OUT, SIGN_IN},
 };
-use carrack_server::{audit::trail::new_request_id, sealed_text::TextNonce, service::parse_uuid};
+use carrack_http::request::source::new_request_id;
+use carrack_server::keys::text::TextNonce;
 use serde_json::json;
 use uuid::Uuid;
 

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use carrack_base::tls::client_hello::{ClientHello, ClientHelloParser};
+use carrack_proxy::tls::client_hello::{ClientHello, ClientHelloParser};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|sent: &[u8]| {

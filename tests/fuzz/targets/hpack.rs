@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use carrack_api::socket::authority_header::AuthorityRewriter;
+use carrack_agent_api::socket::authority_header::AuthorityRewriter;
 use libfuzzer_sys::fuzz_target;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -20,15 +20,15 @@ use carrack_base::{
     live_traffic::{Cause, Counts, Failure, Pair, Peer, Role},
 };
 use carrack_client::intention::AuthorizeResponse;
+use carrack_http::{
+    authorize::{AuthorizeRequest, federated_roots},
+    error::HttpError,
+    response::ResponseBuilder,
+};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::{AgentApiState, AgentRequestContext, LOOKUP_TIMEOUT, map_lookup_error};
-use crate::http::{
-    error::HttpError,
-    intention::authorize::{AuthorizeRequest, federated_roots},
-    response::ResponseBuilder,
-};
 
 /// The intentions and revocations that are needed to authorize a connection.
 pub(crate) struct AuthorizationData {

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
+use carrack_base::identifiers::node_id;
 use carrack_client::node::{AgentCacheStatus, CachedLeaf};
-use carrack_server::service::catalog::entries::node_id;
-
-use super::{AgentRequestContext, self_without_quorum};
-use crate::http::{
+use carrack_http::{
+    agent_self::{MemberStatus, SelfId, VERSION, describe, describe_briefly, gossip_member},
     error::HttpError,
-    operator::agent_self::{MemberStatus, SelfId, VERSION, describe, describe_briefly, gossip_member},
-    request::authorization::RequiredPermission,
+    request::permission::RequiredPermission,
     response::ResponseBuilder,
 };
+
+use super::{AgentRequestContext, self_without_quorum};
 
 /// `GET /v1/agent/self`. Clients read it to learn the datacenter. A token with `agent:read` also gets details about
 /// this agent.

@@ -5,26 +5,22 @@
 
 use std::time::Duration;
 
-use axum::http::Method;
 use carrack_agent::{server_connection::ServerLink, state_cache::StateCache};
 use carrack_base::grpc_client::failure_reason;
-use carrack_client::endpoints::{CHECK_PERMISSIONS, CHECK_PERMISSIONS_INTERNAL};
+use carrack_http::{
+    error::{ERROR_CODE, HttpError, RETRY_AFTER},
+    forwarding::{
+        buffered::forward_timeout,
+        message::{ForwardedRequest, ForwardedResponse, WAN_MESSAGE_BYTES_MAX, is_read, response_from_wire, to_wire},
+    },
+    request::parameters::{Consistency, Parameters},
+};
 use carrack_proto::{
     agent::{CallResponse, calls_client::CallsClient},
     convert::agent::{call_response_from_wire, call_to_wire},
 };
-use carrack_server::federation::{
-    forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
-    wan::WAN_MESSAGE_BYTES_MAX,
-};
 use tokio::time::timeout;
 use tonic::{Code, Status, transport::Channel};
-
-use crate::http::{
-    error::{ERROR_CODE, HttpError, RETRY_AFTER},
-    forwarding::outbound::forward_timeout,
-    request::parameters::{Consistency, Parameters},
-};
 
 /// How long a request waits while the agent has no server connection. It is long enough for a failover to another
 /// server.
@@ -84,13 +80,6 @@ pub(super) async fn send_for_client(
     }
 
     last_failure.unwrap_or_else(|| Err(no_server_error(state_cache)))
-}
-
-/// Returns whether a request changes nothing, so that it can be repeated.
-pub(crate) fn is_read(request: &ForwardedRequest) -> bool {
-    let path = request.path_and_query.split('?').next().unwrap_or_default();
-    request.method == Method::GET
-        || [CHECK_PERMISSIONS.operation.path, CHECK_PERMISSIONS_INTERNAL.operation.path].contains(&path)
 }
 
 fn lacks_leader(response: &ForwardedResponse) -> bool {

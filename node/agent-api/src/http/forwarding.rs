@@ -7,22 +7,22 @@ use axum::{
     extract::{ConnectInfo, Request},
     response::Response,
 };
-
-use super::{AgentApiState, forwarded_request::send_for_client};
-use crate::http::{
+use carrack_http::{
     error::{HttpError, UnreadBody},
     forwarding::{
-        outbound::{ForwardableRequest, response},
+        buffered::{BufferedRequest, response},
         permits::ForwardingLimits,
     },
+    paths::is_vault_path,
     request::{
         body,
         dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
         parameters::Parameters,
+        vault::{read_token, refuse_wrapped_key},
     },
-    routes::is_vault_path,
-    vault::{read_token, refuse_wrapped_key},
 };
+
+use super::{AgentApiState, forwarded_request::send_for_client};
 
 /// Maximum number of forwarded requests that do not block. They use the agent's main connection, which allows 256
 /// streams and also carries the certificate requests.
@@ -46,7 +46,7 @@ pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> 
     let body = body::read(body, &parts.headers, body::CONFIG_ENTRY_BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
 
-    let request = ForwardableRequest::new(parts, body, source).to_server(&parameters)?;
+    let request = BufferedRequest::new(parts, body, source).to_server(&parameters)?;
     let server_response = send_for_client(&api_state.link, &api_state.state_cache, request, &parameters).await?;
     Ok(response(server_response))
 }

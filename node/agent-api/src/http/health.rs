@@ -3,16 +3,14 @@
 use axum::{body::Body, http::StatusCode, response::Response};
 use carrack_authority::time::Timestamp;
 use carrack_base::telemetry::metrics::AgentReading;
-
-use super::{AgentApiState, AgentRequestContext};
-use crate::http::{
+use carrack_http::{
+    consul_metrics,
     error::HttpError,
-    operator::{
-        consul_metrics,
-        health::{TEXT, metrics_response},
-    },
+    monitoring::{TEXT, metrics_response},
     response::ResponseBuilder,
 };
+
+use super::{AgentApiState, AgentRequestContext};
 
 /// `GET /livez`: succeeds whenever the process responds.
 pub(super) async fn live(_call: AgentRequestContext) -> Result<Response, HttpError> {

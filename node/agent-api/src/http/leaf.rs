@@ -2,19 +2,19 @@
 
 use axum::response::Response;
 use carrack_authority::{access::acl::AccessorId, spiffe::Name};
+use carrack_http::{
+    error::HttpError,
+    leaf::{LeafResponse, map_issue_error},
+    request::{path::parse_path_service, permission::RequiredPermission},
+    response::ResponseBuilder,
+};
 use tokio::time::Instant;
 
 use super::AgentRequestContext;
-use crate::http::{
-    embedded_agent::{LeafResponse, map_issue_error},
-    error::HttpError,
-    request::{authorization, authorization::RequiredPermission},
-    response::ResponseBuilder,
-};
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
 pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpError> {
-    let service = authorization::parse_path_service(request.variable.as_deref().unwrap_or_default())?;
+    let service = parse_path_service(request.variable.as_deref().unwrap_or_default())?;
     let service = service.within(&request.namespace().await?);
     let deadline = Instant::now() + request.wait_time();
 

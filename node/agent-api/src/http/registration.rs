@@ -10,13 +10,13 @@ use carrack_agent::{
 };
 use carrack_authority::{catalog::CheckStatus, spiffe::Name};
 use carrack_base::json_body::{self, BodyError, Object};
-
-use super::AgentRequestContext;
-use crate::http::{
+use carrack_http::{
     error::HttpError,
-    request::{authorization::RequiredPermission, parameters::PresentedSecret},
+    request::{parameters::PresentedSecret, permission::RequiredPermission},
     response::ResponseBuilder,
 };
+
+use super::AgentRequestContext;
 
 const UNSAVED_NOTE: &str = "the change is in effect, but the agent cannot save it yet, so a restart would undo it; the \
                             agent's log has the cause";

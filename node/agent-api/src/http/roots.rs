@@ -1,10 +1,10 @@
 //! Serves the trust bundle that the servers sent last. The bundle is public, so no token is required.
 
 use axum::response::Response;
+use carrack_http::{error::HttpError, roots::AgentBundle};
 use tokio::time::{Instant, timeout_at};
 
 use super::AgentRequestContext;
-use crate::http::{ca::roots::AgentBundle, error::HttpError};
 
 /// `GET /v1/agent/connect/ca/roots`, `GET /v1/connect/ca/roots`
 pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpError> {

@@ -11,17 +11,16 @@ use carrack_client::{
     endpoints::CHECK_PERMISSIONS,
     header,
 };
-use carrack_server::federation::forwarding::ForwardedRequest;
-use uuid::Uuid;
-
-use super::{AgentRequestContext, forwarded_request::send_for_client};
-use crate::http::{
+use carrack_http::{
+    agent_self::names_only,
     error::HttpError,
-    forwarding::outbound::response,
-    operator::agent_self::names_only,
+    forwarding::{buffered::response, message::ForwardedRequest},
     request::parameters::{Consistency, Parameters, PresentedSecret},
     response::ResponseBuilder,
 };
+use uuid::Uuid;
+
+use super::{AgentRequestContext, forwarded_request::send_for_client};
 
 /// Has any server check the token with a stale read. Returns `None` if no server can.
 pub(super) async fn respond(request: &AgentRequestContext) -> Result<Option<Response>, HttpError> {

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use carrack_authority::spiffe::Name;
+use carrack_http::{
+    catalog_fields as fields,
+    error::HttpError,
+    request::parameters::Parameters,
+    response::{ResponseBuilder, content_hash, to_json},
+};
 use carrack_proto::convert::agent::TokenPermissions;
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::{AgentRequestContext, registration::map_service_error};
-use crate::http::{
-    catalog::fields,
-    error::HttpError,
-    request::parameters::Parameters,
-    response::{ResponseBuilder, content_hash, to_json},
-};
 
 /// The routes whose handlers compile `?filter=`.
 pub(super) const FILTERED_PATHS: [&str; 2] = ["/v1/agent/services", "/v1/agent/checks"];

@@ -20,14 +20,17 @@ use carrack_base::{
     log,
     log_limiter::LogLimiter,
 };
-use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
+use carrack_proto::{
+    agent::{self, agents_client::AgentsClient},
+    convert::agent::TokenPermissions,
+};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use uuid::Uuid;
 
 use self::sidecar::SidecarLogin;
-use crate::http::agent_api::AgentApiState;
+use crate::http::AgentApiState;
 
 /// Maximum number of programs whose tokens are cached. A host normally runs fewer.
 const CALLERS_MAX: usize = 1024;

@@ -9,7 +9,7 @@ use tonic::Status;
 use uuid::Uuid;
 
 use super::identities::Identities;
-use crate::http::agent_api::{AgentApiState, authorize::AuthorizationData};
+use crate::http::{AgentApiState, authorize::AuthorizationData};
 
 /// A program that requests decisions for the service that it represents.
 pub(super) struct CallingProxy<'a> {

@@ -11,6 +11,7 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::local_sockets::Caller;
+use carrack_http::rpcs::RpcStream;
 use carrack_proto::convert::agent::TokenPermissions;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -18,7 +19,6 @@ use uuid::Uuid;
 
 pub(super) use self::limits::WatchCounts;
 use super::identities::{Identities, REFRESH_INTERVAL};
-use crate::rpcs::RpcStream;
 
 /// Streams a service's endpoints. See [`watch_catalog`].
 pub(super) async fn watch_endpoints(

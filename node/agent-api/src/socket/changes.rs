@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use async_stream::try_stream;
 use bytes::Bytes;
 use carrack_authority::key::Der;
+use carrack_http::{implement_rpcs, rpcs::RpcStream};
 use carrack_proto::socket::{
     AuthorizeRequest, AuthorizeResponse, Change, ChangesRequest, ReportRequestsRequest, ReportRequestsResponse, Trust,
     WatchTrustRequest, connections_server,
@@ -18,7 +19,6 @@ use super::{
     identities::Identities,
     peer_caller, proxy_decisions,
 };
-use crate::rpcs::{RpcStream, rpcs};
 
 /// How long to wait for a server to send the list of revoked certificates.
 const REVOCATIONS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ impl connections_server::Connections for Connections {
     type ChangesStream = RpcStream<Change>;
     type WatchTrustStream = RpcStream<Trust>;
 
-    rpcs! {
+    implement_rpcs! {
         Connections:
         authorize(AuthorizeRequest) -> AuthorizeResponse;
         report_requests(ReportRequestsRequest) -> ReportRequestsResponse;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_stream::stream;
 use carrack_authority::spiffe::Name;
+use carrack_http::{implement_rpcs, rpcs::RpcStream};
 use carrack_proto::{
     catalog::{
         DeregisterRequest, Deregistered, EndpointSelector, Endpoints, PodState, QueryState, Registration,
@@ -22,7 +23,6 @@ use super::{
     peer_caller, registration,
     sidecar::watch_sidecar,
 };
-use crate::rpcs::{RpcStream, rpcs};
 
 pub(super) struct Discovery {
     identities: Arc<Identities>,
@@ -38,7 +38,7 @@ impl discovery_server::Discovery for Discovery {
     type WatchQueryStream = RpcStream<QueryState>;
     type WatchPodStream = RpcStream<PodState>;
 
-    rpcs! {
+    implement_rpcs! {
         Discovery:
         register(Streaming<Registration>) -> RpcStream<RegistrationState>;
         register_with_tags(Streaming<Registration>) -> RpcStream<RegistrationState>;

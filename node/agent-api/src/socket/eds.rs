@@ -9,9 +9,9 @@ mod subscription;
 use std::{sync::Arc, time::Duration};
 
 use async_stream::{stream, try_stream};
-use carrack_authority::catalog::PublishedEndpoints;
-use carrack_authority::text::redacted::Redacted;
+use carrack_authority::{catalog::PublishedEndpoints, text::redacted::Redacted};
 use carrack_base::{local_sockets::Caller, log, log_limiter::LogLimiter};
+use carrack_http::{implement_rpcs, rpcs::RpcStream};
 use carrack_proto::{
     envoy_endpoints::endpoint_discovery_service_server::EndpointDiscoveryService,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse},
@@ -26,7 +26,6 @@ use self::{
     subscription::{EndpointLists, Subscription},
 };
 use super::{catalog_watch::watch_endpoints, identities::Identities, peer_caller};
-use crate::rpcs::{RpcStream, rpcs};
 
 /// How long the agent waits for a stream's first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +41,7 @@ pub(super) struct EndpointDiscovery {
 impl EndpointDiscoveryService for EndpointDiscovery {
     type StreamEndpointsStream = RpcStream<DiscoveryResponse>;
 
-    rpcs! {
+    implement_rpcs! {
         EndpointDiscovery:
         stream_endpoints(Streaming<DiscoveryRequest>) -> RpcStream<DiscoveryResponse>;
     }

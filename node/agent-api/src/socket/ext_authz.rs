@@ -10,6 +10,7 @@ use carrack_authority::{
     },
     spiffe::{Name, TrustDomain},
 };
+use carrack_http::{authorize::AuthorizeRequest, implement_rpcs};
 use carrack_proto::envoy_auth::{
     AttributeContext, CLIENT_CERTIFICATE, CheckRequest, CheckResponse, DENIED, DeniedHttpResponse, HeaderValue,
     HeaderValueOption, HttpRequest, HttpStatus, Metadata, OkHttpResponse, RECHECK_EXTENSION, SERVICE_EXTENSION,
@@ -23,7 +24,6 @@ use super::{
     identities::Identities,
     peer_caller,
 };
-use crate::{http::intention::authorize::AuthorizeRequest, rpcs::rpcs};
 
 /// The gRPC metadata key for the application's port. Envoy's network filter has no context extensions.
 pub const PORT_KEY: &str = "carrack-port";
@@ -178,7 +178,7 @@ fn check_response(
 }
 
 impl authorization_server::Authorization for Authorization {
-    rpcs! {
+    implement_rpcs! {
         Authorization:
         check(CheckRequest) -> CheckResponse;
     }

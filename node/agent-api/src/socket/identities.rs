@@ -22,7 +22,7 @@ use super::{
     callers::{Callers, IdentityError},
     catalog_watch::WatchCounts,
 };
-use crate::http::agent_api::AgentApiState;
+use crate::http::AgentApiState;
 
 /// Maximum number of services per program. Every response carries a separate certificate for each service.
 const SERVICES_MAX: usize = 16;

@@ -10,17 +10,17 @@ use carrack_base::{
     jwt::{document, jwk, svid},
     local_sockets::Caller,
 };
+use carrack_http::forwarding::message::ForwardedRequest;
 use carrack_proto::workload::{
     JwtBundlesResponse, Jwtsvid, JwtsvidRequest, ListValue, Struct, ValidateJwtsvidRequest, ValidateJwtsvidResponse,
     Value as ProtoValue, value::Kind,
 };
-use carrack_server::federation::forwarding::ForwardedRequest;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::identities::{Identities, Roots, authorized_services};
-use crate::http::agent_api::forwarded_request::send_to_server;
+use crate::http::forwarded_request::send_to_server;
 
 /// Timeout for a JWT-SVID signing request. The request may have to wait, because a server cannot use its first signing
 /// key until every datacenter has published that key.

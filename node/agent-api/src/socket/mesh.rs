@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use async_stream::try_stream;
 use carrack_base::transparent::{AddressState, AddressWatch, ListCursor, MeshCache, UPDATE_BYTES_TARGET};
+use carrack_http::{implement_rpcs, rpcs::RpcStream};
 use carrack_proto::{
     convert::{catalog::ip_from_wire, mesh::port_report_from_wire, wan::MalformedMessage},
     mesh::{MeshRequest, MeshUpdate, PortReport, PortReportResponse, Resolution, mesh_server},
@@ -11,14 +12,13 @@ use carrack_proto::{
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{calling_proxy::CallingProxy, identities::Identities, peer_caller};
-use crate::rpcs::{RpcStream, rpcs};
 
 pub(super) struct Mesh(Arc<Identities>);
 
 impl mesh_server::Mesh for Mesh {
     type WatchStream = RpcStream<MeshUpdate>;
 
-    rpcs! {
+    implement_rpcs! {
         Mesh:
         watch(Streaming<MeshRequest>) -> RpcStream<MeshUpdate>;
         report_ports(PortReport) -> PortReportResponse;

@@ -11,6 +11,7 @@ use carrack_authority::{
     key::Der,
     spiffe::Name,
 };
+use carrack_http::authorize::AuthorizeRequest;
 use carrack_proto::{
     convert::socket::rules_to_wire,
     socket::{
@@ -21,10 +22,7 @@ use carrack_proto::{
 use tonic::Status;
 
 use super::calling_proxy::{CallingProxy, missing_roots};
-use crate::http::{
-    agent_api::{AgentApiState, authorize::AuthorizationData},
-    intention::authorize::AuthorizeRequest,
-};
+use crate::http::{AgentApiState, authorize::AuthorizationData};
 
 pub(super) fn parse_service(text: &str) -> Result<Name, Status> {
     Name::parse_service("service", text).map_err(|error| Status::invalid_argument(error.to_string()))
@@ -126,6 +124,9 @@ pub(super) async fn record_requests(
 
     for (client, counts) in clients.iter().zip(&report.clients) {
         record_counts(api_state, &data, client, &service, port, counts);
+    }
+    if report.has_dropped_clients {
+        api_state.traffic.note_dropped(service.namespace());
     }
     Ok(())
 }

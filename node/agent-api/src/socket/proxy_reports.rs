@@ -5,12 +5,12 @@ use std::{sync::Arc, time::Duration};
 use carrack_agent::live_traffic::ProxyLogin;
 use carrack_authority::spiffe::Name;
 use carrack_base::{live_traffic::time_of_age, local_sockets::Caller};
+use carrack_http::implement_rpcs;
 use carrack_proto::traffic::{ProxyReport, ProxyReportResponse, proxy_reports_server};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{callers::IdentityError, identities::Identities, peer_caller, proxy_decisions::parse_service};
-use crate::rpcs::rpcs;
 
 /// The interval at which the login of a silent proxy is checked.
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -18,7 +18,7 @@ const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) struct ProxyReports(Arc<Identities>);
 
 impl proxy_reports_server::ProxyReports for ProxyReports {
-    rpcs! {
+    implement_rpcs! {
         ProxyReports:
         report(Streaming<ProxyReport>) -> ProxyReportResponse;
     }

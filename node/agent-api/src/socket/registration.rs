@@ -24,6 +24,7 @@ use carrack_base::{
     local_sockets::{Caller, REGISTERED_ADDRESS_KEY},
     log,
 };
+use carrack_http::rpcs::RpcStream;
 use carrack_proto::catalog::{Registration, RegistrationState};
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::{
@@ -39,7 +40,6 @@ use super::{
     identities::Identities,
     peer_caller,
 };
-use crate::rpcs::RpcStream;
 
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between lookups of the caller's token. It paces the retries of a failed login.

@@ -16,6 +16,7 @@ use carrack_base::{
     local_sockets::Caller,
     log,
 };
+use carrack_http::{implement_rpcs, rpcs::RpcStream};
 use carrack_proto::{
     convert::envoy::pack_any,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse, Node, Secret, secret_discovery_service_server, value::Kind},
@@ -31,7 +32,6 @@ use super::{
     peer_caller,
     xds::ResourceType,
 };
-use crate::rpcs::{RpcStream, rpcs};
 
 const SECRET: ResourceType =
     ResourceType { url: "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret", plural: "secrets" };
@@ -265,7 +265,7 @@ async fn crls_changed(subscription: Option<&Subscription>) {
 impl secret_discovery_service_server::SecretDiscoveryService for Secrets {
     type StreamSecretsStream = RpcStream<DiscoveryResponse>;
 
-    rpcs! {
+    implement_rpcs! {
         Secrets:
         stream_secrets(Streaming<DiscoveryRequest>) -> RpcStream<DiscoveryResponse>;
         fetch_secrets(DiscoveryRequest) -> DiscoveryResponse;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use async_stream::try_stream;
 use carrack_authority::spiffe::Name;
 use carrack_base::local_sockets::Caller;
+use carrack_http::rpcs::RpcStream;
 use carrack_proto::catalog::{SidecarState, WatchSidecarRequest, sidecar_state::State};
 use tonic::Status;
 
 use super::identities::Identities;
-use crate::rpcs::RpcStream;
 
 /// The stream stays open while the sidecar is missing or unusable, so a proxy can start before its registration.
 pub(super) async fn watch_sidecar(

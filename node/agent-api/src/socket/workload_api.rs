@@ -10,6 +10,7 @@ use carrack_authority::{
     x509::{CertificateFacts, is_well_formed_name},
 };
 use carrack_base::{log, log_limiter::LogLimiter};
+use carrack_http::{implement_rpcs, rpcs::RpcStream};
 use carrack_proto::{
     socket::ONLY_SERVICE_KEY,
     workload::{
@@ -25,7 +26,6 @@ use super::{
     jwt_svids, peer_caller,
     proxy_decisions::parse_service,
 };
-use crate::rpcs::{RpcStream, rpcs};
 
 /// The metadata entry that every request must carry. A web page cannot set it, so browsers cannot call this API.
 const SECURITY_HEADER: (&str, &str) = ("workload.spiffe.io", "true");
@@ -131,7 +131,7 @@ impl spiffe_workload_api_server::SpiffeWorkloadApi for WorkloadApi {
     type FetchX509BundlesStream = RpcStream<X509BundlesResponse>;
     type FetchJWTBundlesStream = RpcStream<JwtBundlesResponse>;
 
-    rpcs! {
+    implement_rpcs! {
         WorkloadApi:
         fetch_x509svid(X509svidRequest) -> RpcStream<X509svidResponse>;
         fetch_x509_bundles(X509BundlesRequest) -> RpcStream<X509BundlesResponse>;

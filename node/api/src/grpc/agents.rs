@@ -33,13 +33,16 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedCsr},
 };
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
+use carrack_http::{error::HttpError, implement_rpcs, rpcs::RpcStream};
 use carrack_proto::{
     agent::{
         Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, InstancePage, JoinRequest, LeaveRequest,
         LoggedIn, Nothing, OwnCertificate, PodCaller, RenewRequest, ReportResult, Traffic, agents_server,
     },
-    convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
-    convert::mesh,
+    convert::{
+        agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
+        mesh,
+    },
 };
 use carrack_raft::ProposeError;
 use carrack_server::{
@@ -65,8 +68,7 @@ use self::pod_restrictions::{PodQuotas, check_own_certificates, pod_of, retain_o
 use super::certificates::{TOKEN_LOOKUP_TIMEOUT, TOKEN_LOOKUPS_MAX, issue_error_status};
 use crate::{
     audited_rpc,
-    http::{ApiState, error::HttpError, login::rpc_session},
-    rpcs::{RpcStream, rpcs},
+    http::{ApiState, login::rpc_session},
 };
 
 /// How long opening an agent's stream waits for the agent's feature level to be committed.
@@ -289,7 +291,7 @@ const NOT_AN_AGENT: &str = "the client's key does not belong to a registered age
 impl agents_server::Agents for AgentsService {
     type FollowStream = RpcStream<FollowResponse>;
 
-    rpcs! {
+    implement_rpcs! {
         AgentsService:
         join(JoinRequest) -> OwnCertificate;
         renew(RenewRequest) -> OwnCertificate;
@@ -452,6 +454,7 @@ impl AgentsService {
         let agent = authenticate_agent(&request, &self.context)?;
         let traffic = request.into_inner();
         let ports = traffic.ports.clone();
+        let mut dropped = traffic.dropped_namespaces.clone();
         let samples = mesh::decode(&traffic.samples).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut flows = traffic_from_wire(traffic).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if flows.len() > FLOWS_PER_REPORT_MAX || flows.iter().any(|flow| flow.decider.len() > DECIDER_BYTES_MAX) {
@@ -461,7 +464,7 @@ impl AgentsService {
         }
 
         if let Some(pod) = pod_of(&agent, &self.context)? {
-            retain_own_traffic(&self.context.replica.state().state, &agent.node, &mut flows);
+            retain_own_traffic(&self.context.replica.state().state, &agent.node, &mut flows, &mut dropped);
 
             if !ports.is_empty() {
                 let report = mesh::decode(&ports).and_then(mesh::port_report_from_wire);
@@ -475,6 +478,9 @@ impl AgentsService {
         log::debug!(agent = %agent.node, pairs = flows.len(), "received a traffic report from an agent");
         let denied = flows.iter().map(|flow| flow.denied).fold(0, u64::saturating_add);
         self.context.status.denied_connections.add(denied, self.context.replica.cluster_time());
+        for namespace in dropped.iter().filter(|name| Name::parse_namespace(name).is_ok()) {
+            self.context.agent_feed.traffic.note_dropped(namespace);
+        }
         for flow in flows {
             self.context.agent_feed.traffic.add(flow);
         }

@@ -9,8 +9,9 @@ use carrack_authority::{
     issuance::HolderId,
     text::stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
-use carrack_base::tls::peer::PeerIdentity;
+use carrack_base::{identifiers::parse_uuid, tls::peer::PeerIdentity};
 use carrack_client::error_reason::ERROR_REASON;
+use carrack_http::implement_rpcs;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
 use carrack_raft::AppliedState;
@@ -18,7 +19,6 @@ use carrack_server::{
     audit::trail::RequestTrail,
     context::ServerContext,
     issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
-    service::parse_uuid,
 };
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{
@@ -27,7 +27,7 @@ use tonic::{
 };
 
 use super::agents::agent_process_id;
-use crate::{audited_rpc, rpcs::rpcs};
+use crate::audited_rpc;
 
 /// The maximum number of concurrent token lookups at the leader. An unauthenticated client can cause a round trip with
 /// each random UUID.
@@ -102,7 +102,7 @@ fn token_secret(metadata: &MetadataMap) -> Option<&str> {
 }
 
 impl certificates_server::Certificates for CertificatesService {
-    rpcs! {
+    implement_rpcs! {
         CertificatesService:
         sign(SignRequest) -> SignResponse;
     }

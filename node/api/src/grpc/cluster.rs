@@ -12,7 +12,8 @@ use carrack_authority::{
     spiffe::Name,
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
-use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
+use carrack_base::{keys::recipient::Recipient, log, tls::peer::PeerIdentity};
+use carrack_http::implement_rpcs;
 use carrack_proto::server::{
     FenceRequest, FenceResponse, FindRequest, FindResponse, JoinRequest, JoinResponse, Peer,
     ReadAgentConfigurationRequest, ReadAgentConfigurationResponse, ReadAuditLogRequest, ReadAuditLogResponse,
@@ -34,7 +35,7 @@ use carrack_server::{
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use crate::{audited_rpc, rpcs::rpcs};
+use crate::audited_rpc;
 
 /// How long a join waits for the leader to sign the new server's certificate.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -115,7 +116,7 @@ impl ClusterService {
 }
 
 impl cluster_server::Cluster for ClusterService {
-    rpcs! {
+    implement_rpcs! {
         ClusterService:
         fence(FenceRequest) -> FenceResponse;
         find(FindRequest) -> FindResponse;
@@ -260,11 +261,8 @@ mod tests {
         key::KeyKind,
         x509::request::{RequestedName, build_csr},
     };
-    use carrack_base::keys::{
-        aws_lc::AwsLcKeyFactory,
-        sealing::{AgeSealer, Sealer},
-        secret::KeyFactory,
-    };
+    use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
+    use carrack_keys::sealing::{AgeSealer, Sealer};
 
     use super::*;
 

@@ -15,6 +15,7 @@ use carrack_authority::{
     text::redacted::Redacted,
 };
 use carrack_base::log;
+use carrack_http::implement_rpcs;
 use carrack_proto::{
     convert::wan::{der_from_wire, der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, JoinFederationResponse, WelcomeRequest, WelcomeResponse, federation_server},
@@ -29,7 +30,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use uuid::Uuid;
 
-use crate::{audited_rpc, rpcs::rpcs};
+use crate::audited_rpc;
 
 const DATACENTER_JOIN: AuditAction = AuditAction::Always("datacenter.join");
 
@@ -65,7 +66,7 @@ impl FederationService {
 }
 
 impl federation_server::Federation for FederationService {
-    rpcs! {
+    implement_rpcs! {
         FederationService:
         welcome(WelcomeRequest) -> WelcomeResponse;
         join(JoinFederationRequest) -> JoinFederationResponse;

@@ -10,12 +10,11 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::log;
+use carrack_http::implement_rpcs;
 use carrack_ports::error_chain::describe;
 use carrack_proto::server::{
     JoinResponse, ProbeResponse, SecretJoinRequest, SecretJoinResponse, SecretProof,
-    formation_server::{
-        FormationServer, {self},
-    },
+    formation_server::{self, FormationServer},
 };
 use carrack_server::{
     audit::trail::RequestTrail,
@@ -34,7 +33,7 @@ use super::{
     MESSAGE_BYTES_MAX,
     cluster::{ClusterService, SERVER_JOIN, rejection_status, verify_join_request},
 };
-use crate::{audited_rpc, rpcs::rpcs};
+use crate::audited_rpc;
 
 pub(super) struct FormationService {
     secret_file: Option<PathBuf>,
@@ -54,7 +53,7 @@ pub fn routes_of_empty_server(secret_file: PathBuf, datacenter: Name, report: wa
 }
 
 impl formation_server::Formation for FormationService {
-    rpcs! {
+    implement_rpcs! {
         FormationService:
         probe(SecretProof) -> ProbeResponse;
         join(SecretJoinRequest) -> SecretJoinResponse;

@@ -6,14 +6,18 @@ use std::sync::{Arc, atomic::Ordering};
 use async_stream::stream;
 use axum::{Router, http::HeaderMap};
 use carrack_authority::text::stable_text::RATE_LIMITED;
+use carrack_http::{
+    forwarding::message::{ForwardedRequest, is_read, request_from_wire, response_to_wire},
+    implement_rpcs,
+    request::parameters::Parameters,
+    rpcs::RpcStream,
+    serve::DRAIN_TIMEOUT,
+};
 use carrack_proto::{
     agent::{CallRequest, CallResponse, calls_server},
     convert::agent::{call_from_wire, call_response_to_wire},
 };
-use carrack_server::{
-    agent_feed::pod_quota::{PodLimits, PodQuota},
-    federation::forwarding::{ForwardedRequest, request_from_wire, response_to_wire},
-};
+use carrack_server::agent_feed::pod_quota::{PodLimits, PodQuota};
 use tokio::{
     sync::{Semaphore, watch},
     time::sleep,
@@ -23,15 +27,10 @@ use tonic::{Request, Response, Status};
 use super::agents::{identify_agent, pod_restrictions::pod_of};
 use crate::{
     audited_rpc::peer_address,
-    http,
     http::{
-        ApiState, Listener,
-        agent_api::forwarded_request::is_read,
+        self, ApiState, Listener,
         forwarding::inbound::{Forwarder, handle_forwarded},
-        request::parameters::Parameters,
-        serve::DRAIN_TIMEOUT,
     },
-    rpcs::{RpcStream, rpcs},
 };
 
 /// The maximum number of concurrent forwarded requests of each kind from all agents. Each uses about 10 KiB.
@@ -98,7 +97,7 @@ impl AgentCallsService {
 impl calls_server::Calls for AgentCallsService {
     type CallStream = RpcStream<CallResponse>;
 
-    rpcs! {
+    implement_rpcs! {
         AgentCallsService:
         call(CallRequest) -> RpcStream<CallResponse>;
     }

@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use axum::Router;
 use carrack_authority::{id::NodeId, x509::ServerId};
+use carrack_http::{
+    forwarding::message::{request_from_wire, response_to_wire},
+    implement_rpcs,
+};
 use carrack_proto::{
     agent::CallRequest,
     convert::agent::{call_from_wire, call_response_to_wire},
     server::{PeerCallRequest, PeerCallResponse, peer_calls_server},
 };
-use carrack_server::federation::forwarding::{request_from_wire, response_to_wire};
 use tonic::{Request, Response, Status};
 
 use super::cluster::authenticate_member;
-use crate::{
-    http::{
-        self, ApiState, Listener,
-        forwarding::inbound::{Forwarder, handle_forwarded},
-    },
-    rpcs::rpcs,
+use crate::http::{
+    self, ApiState, Listener,
+    forwarding::inbound::{Forwarder, handle_forwarded},
 };
 
 pub(super) struct PeerCallsService {
@@ -27,7 +27,7 @@ pub(super) struct PeerCallsService {
 }
 
 impl peer_calls_server::PeerCalls for PeerCallsService {
-    rpcs! {
+    implement_rpcs! {
         PeerCallsService:
         call(PeerCallRequest) -> PeerCallResponse;
     }

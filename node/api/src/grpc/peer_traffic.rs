@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
+use carrack_http::implement_rpcs;
 use carrack_proto::traffic::{PeerQuery, PeerResponse, peer_traffic_server};
 use carrack_server::{agent_feed::live_traffic::peers, context::ServerContext};
 use tonic::{Request, Response, Status};
 
 use super::cluster::authenticate_member;
-use crate::rpcs::rpcs;
 
 pub(super) struct PeerTrafficService(pub(super) Arc<ServerContext>);
 
 impl peer_traffic_server::PeerTraffic for PeerTrafficService {
-    rpcs! {
+    implement_rpcs! {
         PeerTrafficService:
         read(PeerQuery) -> PeerResponse;
     }

@@ -1,7 +1,6 @@
 //! Handlers that read the service catalog. Each of them starts a [`read::CatalogRead`].
 
 pub(crate) mod budget;
-pub(crate) mod fields;
 pub(crate) mod health;
 pub(crate) mod nodes;
 pub(crate) mod read;

@@ -8,8 +8,7 @@ use std::{
 };
 
 use axum::{
-    RequestExt,
-    extract::{ConnectInfo, RawPathParams, Request},
+    extract::{ConnectInfo, Request},
     http::{HeaderMap, Method, StatusCode, Uri},
     response::{IntoResponse, Response},
     routing::any,
@@ -19,29 +18,40 @@ use carrack_authority::{
 };
 use carrack_base::{log, tls::peer::ConnectionSlot};
 use carrack_client::endpoints::LOG_OUT;
+use carrack_http::{
+    error::{HttpError, RETRY_AFTER, UnreadBody},
+    forwarding::message::AttestedCaller,
+    monitoring,
+    paths::{BOOTSTRAP, is_vault_path},
+    request::{
+        body,
+        dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
+        parameters::{Consistency, Parameters, PresentedSecret},
+        path::variable,
+        source::{RequestSource, new_request_id},
+        vault::{read_token, refuse_wrapped_key, requests_wrapping},
+    },
+    response, unsupported,
+};
 use carrack_server::{
-    audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id},
-    federation::forwarding::AttestedCaller,
+    audit::trail::{AuditAction, Refusal, RequestTrail},
+    backup::ARCHIVE_BYTES_MAX,
+    http_error::map_propose_error,
     service::login::oidc::description::person,
 };
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::{
     ca::{jwt_svids, trust_bundles},
-    error::{HttpError, RETRY_AFTER, UnreadBody},
     forwarding::{outbound::ForwardableRequest, remote},
-    operator::health,
+    operator::backup::ARCHIVE_START,
     request::{
         authorization::{Caller, PathVariable, RoutePermission, request_namespace},
-        body,
-        context::{NamespaceUse, RequestContext, Route, ServerRead, map_propose_error, map_read_error},
-        dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
-        parameters::{Consistency, Parameters, PresentedSecret},
+        context::{NamespaceUse, RequestContext, Route, ServerRead, map_read_error},
     },
-    response,
-    routes::{BOOTSTRAP, ROUTES, is_vault_path},
+    routes::ROUTES,
     state::{ApiState, Listener},
-    unsupported, vault,
+    vault,
 };
 
 /// Timeout for the linearizable read that looks up a token that this server has not applied yet.
@@ -76,7 +86,7 @@ pub(crate) fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Rou
 fn is_served(listener: Listener, route: &Route) -> bool {
     match listener {
         Listener::LoopbackHttp | Listener::Https => true,
-        Listener::Monitoring => health::PATHS.contains(&route.path),
+        Listener::Monitoring => monitoring::PATHS.contains(&route.path),
         Listener::Bundle => BUNDLE_LISTENER_PATHS.contains(&route.path),
         Listener::Wan => route.is_forwardable,
         Listener::Peers => route.is_per_server,
@@ -93,7 +103,7 @@ fn respond(
     routes: Option<Arc<[&'static Route]>>,
     mut request: Request,
 ) -> impl Future<Output = Response> + Send {
-    health::accept_head(&mut request);
+    monitoring::accept_head(&mut request);
     let method = request.method().clone();
     let path = routes.as_ref().map_or("unknown", |routes| routes[0].path);
     let is_vault_api = routes.as_ref().is_some_and(|routes| routes[0].is_vault_api);
@@ -184,7 +194,10 @@ async fn admit(
     let (parts, body) = request.into_parts();
     // The caller of a request for another datacenter is not authorized yet, so it must not get a backup's body limit.
     let forwarded_max = parameters.other_datacenter.as_ref().map_or(usize::MAX, |_| body::CONFIG_ENTRY_BODY_BYTES_MAX);
-    let body = body::read(body, &parts.headers, route.body_bytes_max.min(forwarded_max)).await;
+    let bytes_max = route.body_bytes_max.min(forwarded_max);
+    // Only the routes for backups have this limit.
+    let start = (bytes_max == ARCHIVE_BYTES_MAX).then_some(ARCHIVE_START);
+    let body = body::read_checked(body, &parts.headers, bytes_max, start).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
 
     let secondary = parameters.other_datacenter.take();
@@ -476,18 +489,12 @@ fn admit_peer(listener: Listener, peer: Option<SocketAddr>) -> Result<(), HttpEr
     Err(HttpError::PermissionDenied("this listener has no TLS and accepts only loopback clients".into()))
 }
 
-pub(crate) async fn variable(request: &mut Request) -> Result<Option<String>, HttpError> {
-    let variables = request.extract_parts::<RawPathParams>().await;
-    let variables = variables.map_err(|_| HttpError::BadRequest("the path cannot be decoded".into()))?;
-    Ok(variables.iter().last().map(|(_, value)| value.to_owned()))
-}
-
 fn read_parameters(api_state: &ApiState, uri: &Uri, headers: &HeaderMap) -> Result<Parameters, HttpError> {
     let mut parameters = Parameters::read(uri, headers, api_state.context.identity.datacenter.as_str())?;
     if is_vault_path(uri.path()) {
-        vault::refuse_wrapped_key(uri.path(), headers)?;
-        vault::read_token(&mut parameters, headers)?;
-        parameters.requests_wrapping = vault::requests_wrapping(headers);
+        refuse_wrapped_key(uri.path(), headers)?;
+        read_token(&mut parameters, headers)?;
+        parameters.requests_wrapping = requests_wrapping(headers);
     }
     Ok(parameters)
 }

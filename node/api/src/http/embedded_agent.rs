@@ -1,32 +1,21 @@
 //! The routes that a Consul agent serves to workloads on its own machine. A carrack server also serves them, for hosts
 //! that have no agent.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use carrack_agent::{issue_error::IssueError, leaf_source::CachedLeaf};
-use carrack_authority::{
-    State,
-    key::Der,
-    spiffe::{DEFAULT_NAMESPACE, Identity, Name},
-    text::stable_text::without_denied_prefix,
-    x509::pem,
+use carrack_authority::State;
+use carrack_client::{ca::AgentLeaf, node::AgentSelf};
+use carrack_http::{
+    agent_self::{MemberStatus, SelfId, describe, describe_briefly, gossip_member},
+    error::HttpError,
+    leaf::{LeafResponse, map_issue_error},
+    request::{dns_rebinding::is_loopback, permission::RequiredPermission},
+    response::Reply,
 };
-use carrack_client::{ca::AgentLeaf, error_reason::ErrorReason, node::AgentSelf};
 use carrack_server::status::replica::ReplicaSummary;
 use tokio::time::Instant;
 
-use super::{
-    error::HttpError,
-    operator::{
-        agent_self::{MemberStatus, SelfId, describe, describe_briefly, gossip_member},
-        raft,
-    },
-    request::{
-        authorization::RequiredPermission, context::RequestContext, dns_rebinding::is_loopback, parameters::Parameters,
-    },
-    response::{ResponseBuilder, content_hash},
-};
-use crate::http::response::Reply;
+use super::{operator::raft, request::context::RequestContext};
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
 pub(crate) async fn leaf(request: RequestContext) -> Reply<AgentLeaf> {
@@ -55,81 +44,6 @@ pub(crate) async fn leaf(request: RequestContext) -> Reply<AgentLeaf> {
             () = request.api_state.leaves.wait_newer(accessor, service, index, deadline) => {}
             changed = request.token_changed(&caller, deadline) => changed?,
         }
-    }
-}
-
-/// A leaf certificate and its private key, to be returned in the format of Consul's agent API.
-pub(crate) struct LeafResponse<'a> {
-    service: &'a Name,
-    leaf: &'a CachedLeaf,
-    /// Hash of the leaf certificate and its chain.
-    hash: String,
-}
-
-impl<'a> LeafResponse<'a> {
-    pub(crate) fn new(service: &'a Name, leaf: &'a CachedLeaf) -> Self {
-        let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
-        Self { service, leaf, hash: content_hash(certificates.map(Der::as_bytes)) }
-    }
-
-    /// Returns whether this certificate differs from the one that the blocking query's index or hash refers to.
-    pub(crate) fn has_changed(&self, parameters: &Parameters) -> bool {
-        parameters.is_newer(self.leaf.index) && parameters.hash_differs(&self.hash)
-    }
-
-    /// Builds the response. `age` is the maximum staleness of a cached certificate, or `None` if the certificate was
-    /// issued for this request.
-    pub(crate) fn respond(&self, parameters: &Parameters, age: Option<Duration>) -> Reply<AgentLeaf> {
-        let leaf = self.leaf;
-        let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
-        let body = AgentLeaf {
-            serial_number: leaf.serial.to_string(),
-            cert_pem: pem::encode_certificates(certificates),
-            private_key_pem: leaf.key.to_pem().into(),
-            service: self.service.local().into(),
-            namespace: Some(self.service.namespace())
-                .filter(|namespace| *namespace != DEFAULT_NAMESPACE)
-                .map(Into::into),
-            service_uri: uri(&leaf.identity),
-            valid_after: leaf.not_before.to_string(),
-            valid_before: leaf.not_after.to_string(),
-            create_index: leaf.index,
-            modify_index: leaf.index,
-        };
-
-        let response = ResponseBuilder::json(&body, parameters.is_pretty)?;
-        Ok(response.with_index(leaf.index).with_hash(&self.hash).with_cache(age).with_no_store())
-    }
-}
-
-fn uri(identity: &Identity) -> String {
-    match identity {
-        Identity::Spiffe(id) => id.to_string(),
-        Identity::LinkerdDns(_) => String::new(),
-    }
-}
-
-/// Converts an issuance error to an HTTP error.
-pub(crate) fn map_issue_error(error: IssueError) -> HttpError {
-    let text = error.to_string();
-    match error {
-        IssueError::InvalidRequest(_)
-        | IssueError::CsrRefused(_)
-        | IssueError::IdentityMismatch { .. }
-        | IssueError::ForeignDnsName(_) => HttpError::BadRequest(text),
-        IssueError::PermissionDenied { reason: Some(ErrorReason::TokenNotFound), .. } => HttpError::TokenGone,
-        IssueError::PermissionDenied { reason: Some(ErrorReason::NamespaceNotFound), .. } => {
-            HttpError::NotFound(format!("{}: create it with `carrack namespace create`", without_denied_prefix(&text)))
-        }
-        IssueError::PermissionDenied { .. } => HttpError::PermissionDenied(without_denied_prefix(&text).into()),
-        IssueError::RateLimited { retry_after, .. } => HttpError::RateLimited { retry_after },
-        IssueError::QuotaExceeded(_) => HttpError::QuotaExceeded(text),
-        IssueError::Halted => HttpError::Halted,
-        IssueError::Fenced(_) => HttpError::Fenced(text),
-        IssueError::HaltUnknown(_) => HttpError::HaltUnknown(text),
-        IssueError::NoDiskSpace(_) => HttpError::NoDiskSpace(text),
-        IssueError::Unavailable(_) | IssueError::IssuerRefused(_) => HttpError::Unavailable(text),
-        IssueError::OutcomeUnknown => HttpError::OutcomeUnknown(text),
     }
 }
 

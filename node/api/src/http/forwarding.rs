@@ -2,5 +2,4 @@
 
 pub(crate) mod inbound;
 pub(crate) mod outbound;
-pub(crate) mod permits;
 pub(crate) mod remote;

@@ -14,6 +14,7 @@ use carrack_client::{
     cluster::{EmptyRequest, JoinToken},
     endpoints,
 };
+use carrack_http::{request::parameters::Parameters, response::Reply};
 use carrack_server::{
     audit::trail::RequestTrail,
     enroll::agent_token::AgentProof,
@@ -21,13 +22,10 @@ use carrack_server::{
 };
 
 use super::{
-    ApiState,
-    acl::tokens::new_token_response,
-    operator::agents::agent_token,
-    request::{authorization::PathVariable, parameters::Parameters},
+    ApiState, acl::tokens::new_token_response, operator::agents::agent_token, request::authorization::PathVariable,
     routes::ROUTES,
 };
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// TTL of the one-time join token that an agent gets for its platform credential.
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);

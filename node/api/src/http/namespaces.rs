@@ -15,20 +15,15 @@ use carrack_client::{
     acl::{NamespaceContents, NamespaceEntry, NamespaceRequest},
     omission::Omission,
 };
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
 use carrack_server::service::{
     acl::namespaces::{NamespaceDraft, default_namespace_entry, namespace_entry, new_record},
     login::namespace_references,
     random_uuid,
 };
 
-use super::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-};
-use crate::http::{acl::annotations, response::Reply};
+use super::request::context::{RequestContext, StateView};
+use crate::http::acl::annotations;
 
 /// `GET /v1/namespaces`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<NamespaceEntry>> {

@@ -6,12 +6,12 @@ use carrack_client::{
     Operation, Parameter, ParameterType, endpoints,
     oidc::{DevicePending, SignInToken},
 };
+use carrack_http::response::{Reply, ResponseBuilder};
 use schemars::{SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
 use super::{
     request::{authorization::RoutePermission, context::RequestContext},
-    response::{Reply, ResponseBuilder},
     routes::{NamespaceUse, ROUTES, Route},
 };
 

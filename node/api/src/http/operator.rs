@@ -1,12 +1,10 @@
 //! Handlers that operate a datacenter: members, agents, federation, upgrades, health and status.
 
 pub(crate) mod activity;
-pub(crate) mod agent_self;
 pub(crate) mod agents;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod clock;
-pub(crate) mod consul_metrics;
 pub(crate) mod federation;
 pub(crate) mod health;
 pub(crate) mod members;

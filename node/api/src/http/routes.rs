@@ -1,31 +1,32 @@
 //! The HTTP route table, including the permission that each route requires. A handler is reachable only through this
-//! table, and a test checks the permission of every route.
+//! table, and a test checks the permission of every route. Only the handlers that are wrapped in `Keyed` can use a key.
 
 mod builder;
 mod handler;
+pub(crate) mod keys;
 
 use std::sync::LazyLock;
 
 use axum::http::Method;
 use carrack_authority::federation::Table;
 use carrack_client::endpoints::*;
+use carrack_http::{catalog_fields as fields, request::body};
 use carrack_server::{
     backup::ARCHIVE_BYTES_MAX,
     consul::EXPORT_BYTES_MAX,
     service::{
         agent_settings,
-        ca_config::lost_keys,
         compromise::{self, exposure, root_removal},
         import::finish::finish as finish_import,
         issuer_withdrawal,
         login::dry_run,
         people::offboarding,
-        rotation::{self as rotations, meshes, root_csr, server_ca},
+        rotation::{self as rotations, meshes},
         switchover,
     },
 };
 
-use self::{builder::route, handler::service};
+use self::{builder::route, handler::service, keys::Keyed};
 pub use super::request::context::{NamespaceUse, Route, ServerRead};
 use super::{
     acl::{
@@ -35,11 +36,9 @@ use super::{
         acme_credentials, configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, parties,
         recovery_key, revoked_issuers, root_export, roots, rotation, sign, trust_bundles,
     },
-    catalog::{self, fields},
-    embedded_agent, import,
+    catalog, embedded_agent, import,
     intention::{authorize, config_entries, diagnosis, mtls, reads, traffic, writes},
-    login,
-    login::{auth_methods, binding_rules},
+    login::{self, auth_methods, binding_rules},
     namespaces, openapi,
     operator::{
         activity, agents, audit, backup, clock, federation, health, members, one_time_tokens, raft, status, takeover,
@@ -52,14 +51,10 @@ use super::{
             IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorOrAdministrator,
             OperatorRead, OperatorWrite, Public, ServiceWrite,
         },
-        body,
         context::RequestContext,
     },
     vault,
 };
-
-/// The route that creates the first management token. It must be called on a server's own machine.
-pub const BOOTSTRAP: &str = BOOTSTRAP_ACL.operation.path;
 
 impl Route {
     /// Returns the permissions that a request needs, such as `operator:read`.
@@ -68,26 +63,8 @@ impl Route {
     }
 
     pub(super) fn matches_path(&self, path: &str) -> bool {
-        let mut pattern = self.path.split('/');
-        let mut requested = path.split('/');
-        loop {
-            match (pattern.next(), requested.next()) {
-                (None, None) => return true,
-                (Some(pattern), Some(requested)) if pattern.starts_with('{') || pattern == requested => {}
-                _ => return false,
-            }
-        }
+        carrack_http::paths::matches(self.path, path)
     }
-}
-
-/// Returns whether an agent forwards this path to its server.
-pub fn is_forwarded_to_server(path: &str) -> bool {
-    ROUTES.iter().any(|route| route.is_forwardable && route.path != BOOTSTRAP && route.matches_path(path))
-}
-
-/// Returns whether this path belongs to the Vault-compatible API.
-pub(crate) fn is_vault_path(path: &str) -> bool {
-    ROUTES.iter().any(|route| route.is_vault_api && route.matches_path(path))
 }
 
 /// Returns the replicated table, owned by the primary datacenter, that a request may write.
@@ -175,8 +152,8 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     Vec::from([
         // Consul API: the CA.
         route(&LIST_ROOTS, Public, roots::read).any_namespace(),
-        route(&READ_CA_CONFIG, OperatorWrite, configuration::read).any_namespace(),
-        route(&WRITE_CA_CONFIG, OperatorWrite, configuration::write)
+        route(&READ_CA_CONFIG, OperatorWrite, Keyed(configuration::read)).any_namespace(),
+        route(&WRITE_CA_CONFIG, OperatorWrite, Keyed(configuration::write))
             .audited("ca-config.write")
             .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
             .writes(Table::Ca)
@@ -200,12 +177,12 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         // Consul API: tokens and policies.
         route(&BOOTSTRAP_ACL, Public, bootstrap::bootstrap).audited("token.bootstrap").writes(Table::Tokens),
         route(&LIST_TOKENS, AclReadScoped, tokens::list).lists(TOKENS),
-        route(&CREATE_TOKEN, AclWriteScoped, tokens::create).audited("token.create").writes(Table::Tokens),
+        route(&CREATE_TOKEN, AclWriteScoped, Keyed(tokens::create)).audited("token.create").writes(Table::Tokens),
         route(&READ_OWN_TOKEN, AnyToken, tokens::read_own).any_namespace(),
-        route(&READ_TOKEN, AclReadScoped, tokens::read),
+        route(&READ_TOKEN, AclReadScoped, Keyed(tokens::read)),
         route(&UPDATE_TOKEN, AclWriteScoped, tokens::update).audited("token.update").writes(Table::Tokens),
         route(&DELETE_TOKEN, AclWriteScoped, tokens::delete).audited("token.delete").writes(Table::Tokens),
-        route(&CLONE_TOKEN, AclWriteScoped, tokens::clone).audited("token.clone").writes(Table::Tokens),
+        route(&CLONE_TOKEN, AclWriteScoped, Keyed(tokens::clone)).audited("token.clone").writes(Table::Tokens),
         route(&TAKE_OVER_TOKEN, AclWriteScoped, tokens::take_over).audited("token.take-over").writes(Table::Tokens),
         route(&SEARCH_PEOPLE, AclWrite, people::search).any_namespace(),
         route(&OFFBOARD, AclWrite, service!(offboarding::offboard)).audited("person.offboard").writes(Table::Tokens),
@@ -265,11 +242,11 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&START_OIDC_DEVICE, Public, login::oidc::start_device).audited_if_denied("login").scoped(),
         route(&POLL_OIDC_DEVICE, Public, login::oidc::poll_device).audited("login").any_namespace(),
         route(&LIST_AUTH_METHODS, AclRead, auth_methods::list).lists(METHODS),
-        route(&WRITE_AUTH_METHOD, AclWrite, auth_methods::put)
+        route(&WRITE_AUTH_METHOD, AclWrite, Keyed(auth_methods::put))
             .audited("auth-method.write")
             .body_limit(body::POLICY_BODY_BYTES_MAX),
-        route(&READ_AUTH_METHOD, AclRead, auth_methods::read),
-        route(&UPDATE_AUTH_METHOD, AclWrite, auth_methods::update)
+        route(&READ_AUTH_METHOD, AclRead, Keyed(auth_methods::read)),
+        route(&UPDATE_AUTH_METHOD, AclWrite, Keyed(auth_methods::update))
             .audited("auth-method.write")
             .body_limit(body::POLICY_BODY_BYTES_MAX),
         route(&DELETE_AUTH_METHOD, AclWrite, auth_methods::delete).audited("auth-method.delete"),
@@ -370,26 +347,28 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&TRANSFER_LEADERSHIP, OperatorWrite, members::transfer_leader).audited("leadership.transfer"),
         route(&READ_RAFT_CONFIGURATION, OperatorRead, raft::raft_configuration).any_namespace(),
         // Consul API: backups.
-        route(&SAVE_BACKUP, Management, backup::save).audited("backup.download").any_namespace(),
-        route(&RESTORE_BACKUP, Management, backup::restore).audited("backup.restore").body_limit(ARCHIVE_BYTES_MAX),
+        route(&SAVE_BACKUP, Management, Keyed(backup::save)).audited("backup.download").any_namespace(),
+        route(&RESTORE_BACKUP, Management, Keyed(backup::restore))
+            .audited("backup.restore")
+            .body_limit(ARCHIVE_BYTES_MAX),
         // carrack-specific API.
-        route(&PLAN_RESTORE, Management, backup::plan)
+        route(&PLAN_RESTORE, Management, Keyed(backup::plan))
             .audited_if_denied("backup.plan")
             .any_namespace()
             .body_limit(ARCHIVE_BYTES_MAX),
         // An import can contain a root key, so it is never forwarded.
-        route(&PLAN_IMPORT, Management, import::plan)
+        route(&PLAN_IMPORT, Management, Keyed(import::plan))
             .audited_if_denied("import.plan")
             .node_local()
             .body_limit(EXPORT_BYTES_MAX),
-        route(&APPLY_IMPORT, Management, import::apply)
+        route(&APPLY_IMPORT, Management, Keyed(import::apply))
             .audited("import.apply")
             .node_local()
             .body_limit(EXPORT_BYTES_MAX),
         route(&READ_IMPORT_STATUS, OperatorRead, import::status).any_namespace().read_by(ServerRead::ByPrimary),
         route(&FINISH_IMPORT, Management, service!(finish_import)).audited("import.finish"),
         route(&READ_TOKEN_SECRETS, AclRead, token_secrets::read_setting).any_namespace(),
-        route(&WRITE_TOKEN_SECRETS, Management, token_secrets::write_setting).audited("token-secrets.write"),
+        route(&WRITE_TOKEN_SECRETS, Management, Keyed(token_secrets::write_setting)).audited("token-secrets.write"),
         route(&READ_RECOVERY_KEY, OperatorRead, recovery_key::read).any_namespace(),
         route(&REPLACE_RECOVERY_KEY, Management, recovery_key::replace).audited("recovery-key.write"),
         route(&READ_STATUS, OperatorRead, status::read).any_namespace().per_server(),
@@ -409,14 +388,14 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&READ_CLOCK, OperatorRead, clock::read).any_namespace(),
         route(&SET_CLOCK_BACK, OperatorWrite, clock::set_back).audited("clock.set-back"),
         route(&READ_CA_STATUS, OperatorRead, rotation::status).any_namespace().per_server(),
-        route(&PLAN_ROTATION, OperatorRead, rotation::plan).any_namespace().primary_fallback(),
-        route(&START_ROTATION, OperatorWrite, rotation::start).audited("rotation.start").writes(Table::Ca),
+        route(&PLAN_ROTATION, OperatorRead, Keyed(rotation::plan)).any_namespace().primary_fallback(),
+        route(&START_ROTATION, OperatorWrite, Keyed(rotation::start)).audited("rotation.start").writes(Table::Ca),
         route(&CONTROL_ROTATION, OperatorWrite, rotation::control).audited("rotation.control").writes(Table::Ca),
         route(&ROLL_BACK_ROTATION, OperatorWrite, service!(rotations::roll_back => true))
             .audited("rotation.roll-back")
             .writes(Table::Ca),
         route(&READ_ROOT_CSR, OperatorRead, rotation::read_root_csr).any_namespace(),
-        route(&CREATE_ROOT_CSR, OperatorWrite, service!(root_csr::create))
+        route(&CREATE_ROOT_CSR, OperatorWrite, Keyed(rotation::create_root_csr))
             .audited("root-request.write")
             .writes(Table::Ca)
             .forward_filter(rotation::forwardable_csr_request),
@@ -424,11 +403,11 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .audited("root-request.delete")
             .writes(Table::Ca),
         route(&EXPORT_ROOT, OperatorWrite, root_export::read).audited("root.export").any_namespace(),
-        route(&RESTORE_ROOT_KEY, OperatorWrite, service!(lost_keys::restore => true))
+        route(&RESTORE_ROOT_KEY, OperatorWrite, Keyed(configuration::restore_key))
             .audited("root.restore-key")
             .forward_filter(configuration::refuse_root_key)
             .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
-        route(&IMPORT_ROOT, OperatorWrite, rotation::import_root)
+        route(&IMPORT_ROOT, OperatorWrite, Keyed(rotation::import_root))
             .audited("root.import")
             .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
             .writes(Table::Ca),
@@ -449,7 +428,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&DISMISS_PARTIES, OperatorWrite, parties::dismiss).audited("party.dismiss"),
         route(&REPORT_PROGRAM, ServiceWrite, parties::report_program).audited_if_denied("party.report"),
         route(&CONFIRM_MESH, OperatorWrite, service!(meshes::confirm)).audited("mesh.confirm").primary_fallback(),
-        route(&ROTATE_SERVER_CA, OperatorWrite, service!(server_ca::rotate)).audited("root.rotate-server-ca"),
+        route(&ROTATE_SERVER_CA, OperatorWrite, Keyed(rotation::rotate_server_ca)).audited("root.rotate-server-ca"),
         route(&SCHEDULE_ROTATION, OperatorWrite, service!(rotations::schedule => true))
             .audited("rotation.schedule")
             .writes(Table::Ca),
@@ -460,11 +439,11 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&READ_FEDERATION, OperatorRead, federation::list).any_namespace(),
         route(&WAIT_FOR_CONFIRMATION, OperatorRead, federation::confirmation::wait).any_namespace().primary_fallback(),
         route(&CREATE_FEDERATION_TOKEN, OperatorWrite, federation::create_token).audited("federation-token.create"),
-        route(&PROMOTE_DATACENTER, Management, takeover::promote).audited("primary.promote").without_primary(),
+        route(&PROMOTE_DATACENTER, Management, Keyed(takeover::promote)).audited("primary.promote").without_primary(),
         route(&READ_SWITCHOVER, OperatorRead, takeover::read_switchover).any_namespace().without_primary(),
         route(&STEP_SWITCHOVER_PRIMARY, Management, service!(switchover::primary::perform))
             .audited("primary.switchover"),
-        route(&STEP_SWITCHOVER_TARGET, Management, takeover::step_switchover)
+        route(&STEP_SWITCHOVER_TARGET, Management, Keyed(takeover::step_switchover))
             .audited("primary.switchover")
             .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
             .without_primary(),
@@ -488,7 +467,8 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .any_namespace()
             .needs(&["service:write"]),
         route(&LIST_ACME_CREDENTIALS, AclReadScoped, acme_credentials::list),
-        route(&CREATE_ACME_CREDENTIAL, AclWriteScoped, acme_credentials::create).audited("acme-credential.create"),
+        route(&CREATE_ACME_CREDENTIAL, AclWriteScoped, Keyed(acme_credentials::create))
+            .audited("acme-credential.create"),
         route(&DELETE_ACME_CREDENTIAL, AclWriteScoped, acme_credentials::delete).audited("acme-credential.delete"),
         route(&EXPLAIN_INTENTION, AnyToken, reads::explain).scoped().needs(&["intention:read"]),
         route(&SET_HALT, OperatorWrite, sign::halt).audited("issuance.halt"),
@@ -581,3 +561,31 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&CHECK_READINESS, Public, health::ready).any_namespace().node_local(),
     ])
 });
+
+#[cfg(test)]
+mod tests {
+    use carrack_http::{
+        paths::{BOOTSTRAP, is_forwarded_to_server, is_vault_path},
+        unsupported::UNSUPPORTED_PREFIXES,
+    };
+
+    use super::*;
+
+    #[test]
+    fn an_agent_forwards_exactly_the_paths_that_a_server_accepts_from_it() {
+        for path in paths().chain(ROUTES.iter().map(|route| route.path)) {
+            let matching = || ROUTES.iter().filter(|route| route.matches_path(path));
+
+            let is_accepted = matching().any(|route| route.is_forwardable && route.path != BOOTSTRAP);
+            assert_eq!(is_forwarded_to_server(path), is_accepted, "{path}");
+            assert_eq!(is_vault_path(path), matching().any(|route| route.is_vault_api), "{path}");
+        }
+    }
+
+    #[test]
+    fn no_served_route_is_listed_as_unsupported() {
+        for route in ROUTES.iter() {
+            assert!(UNSUPPORTED_PREFIXES.iter().all(|(prefix, _)| *prefix != route.path), "{}", route.path);
+        }
+    }
+}

@@ -6,9 +6,8 @@ use axum::{
     http::{HeaderValue, header::CONNECTION},
     response::IntoResponse,
 };
+use carrack_http::error::HttpError;
 use tokio::sync::watch;
-
-use super::error::HttpError;
 
 /// Returns a router that succeeds for `/livez`, and responds to every other request with 503 and the current `progress`.
 pub fn router(progress: watch::Receiver<String>) -> Router {

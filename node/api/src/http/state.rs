@@ -7,6 +7,7 @@ use carrack_authority::{
     WatchKey, access::acl::AccessorId, roots::root::Ca, spiffe::Name, x509::signature_cache::SignatureCache,
 };
 use carrack_base::limits::FairCounter;
+use carrack_http::forwarding::permits::ForwardingLimits;
 use carrack_raft::WATCHERS_MAX;
 use carrack_server::{
     context::ServerContext,
@@ -20,8 +21,11 @@ use tokio::{
 };
 
 use super::{
-    acl::token_list_cache::TokenListCache, catalog::budget::ReadBudget, forwarding::permits::ForwardingLimits,
-    operator::ui_sign_in::SignInLinks, request::authorization::AuthorizationContext, routes::Route,
+    acl::token_list_cache::TokenListCache,
+    catalog::budget::ReadBudget,
+    operator::ui_sign_in::SignInLinks,
+    request::authorization::AuthorizationContext,
+    routes::{Route, keys::RouteKeys},
 };
 
 /// Maximum number of concurrent blocking queries without a token. Anyone can send these.
@@ -71,6 +75,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// State that a server's HTTP listeners share.
 pub struct ApiState {
     pub(crate) context: Arc<ServerContext>,
+    pub(crate) keys: RouteKeys,
     pub(crate) leaves: LeafCache,
     pub(crate) lookups: Semaphore,
     pub(crate) waiting: FairCounter<Tenant>,
@@ -86,11 +91,12 @@ pub struct ApiState {
 }
 
 impl ApiState {
-    pub fn new(context: Arc<ServerContext>) -> Arc<Self> {
+    pub fn new(context: Arc<ServerContext>, keys: RouteKeys) -> Arc<Self> {
         let leaves = LeafCache::new(Arc::new(LocalLeafSource::new(context.clone())), context.metrics.clone());
         let lookups = Semaphore::new(TOKEN_LOOKUPS_MAX);
         Arc::new(Self {
             context,
+            keys,
             leaves,
             lookups,
             waiting: FairCounter::new(WAITING_MAX, WAITING_SHARE),

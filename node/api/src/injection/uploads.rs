@@ -10,13 +10,12 @@ use axum::{
     extract::Request,
 };
 use carrack_base::limits::KeyedSemaphore;
-use carrack_inject::admission::REVIEW_BYTES_MAX;
-use tokio::{sync::Semaphore, time::timeout};
-
-use crate::http::{
+use carrack_http::{
     error::{HttpError, RETRY_AFTER},
     request::body::{self, BODY_BYTES_MAX},
 };
+use carrack_inject::admission::REVIEW_BYTES_MAX;
+use tokio::{sync::Semaphore, time::timeout};
 
 /// Maximum number of concurrent uploads that may exceed [`BODY_BYTES_MAX`].
 const LARGE_UPLOADS_MAX: usize = 16;

@@ -11,6 +11,7 @@ use carrack_authority::{
     x509::{csr::CSR_BYTES_MAX, pem},
 };
 use carrack_base::tls::acceptor::{HandshakeObserver, HandshakeOutcome};
+use carrack_http::implement_rpcs;
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{CATCH_UP_TIMEOUT, ReviewError, ReviewedAccount, Reviewer};
-use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
+use crate::grpc::MESSAGE_BYTES_MAX;
 
 /// The age at which the listener closes a connection, once its requests have completed. A sidecar keeps its idle
 /// connection open, so the sidecars behind one NAT or load balancer would exhaust the connection limit per address.
@@ -54,7 +55,7 @@ pub fn handshake_observer(mesh: Arc<Mesh>) -> HandshakeObserver {
 }
 
 impl IstioCertificateService for IstioCa {
-    rpcs! {
+    implement_rpcs! {
         IstioCa:
         create_certificate(IstioCertificateRequest) -> IstioCertificateResponse;
     }

@@ -9,6 +9,7 @@ use carrack_authority::{
     x509::dns_name::{DnsName, LINKERD_SERVICE},
 };
 use carrack_base::tls::acceptor::{HandshakeObserver, HandshakeOutcome};
+use carrack_http::implement_rpcs;
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{
     CertifyRequest, CertifyResponse, Timestamp,
@@ -18,7 +19,7 @@ use carrack_server::{context::ServerContext, issuance::linkerd_identity::Linkerd
 use tonic::{Request, Response, Status};
 
 use super::{ReviewError, ReviewedAccount, Reviewer};
-use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
+use crate::grpc::MESSAGE_BYTES_MAX;
 
 /// The audience of the service account tokens that Linkerd's injector mounts into pods.
 const AUDIENCE: &str = "identity.l5d.io";
@@ -70,7 +71,7 @@ pub fn handshake_observer(context: &ServerContext, linkerd: &LinkerdListener, me
 }
 
 impl Service for LinkerdCa {
-    rpcs! {
+    implement_rpcs! {
         LinkerdCa:
         certify(CertifyRequest) -> CertifyResponse;
     }

@@ -5,20 +5,20 @@ use tonic::{Request, Status};
 
 use super::peer;
 
-/// Like [`rpcs`](crate::rpcs::rpcs), for a service with a `state` method. Every method refuses a revoked caller, unless
+/// Like [`rpcs`](carrack_http::implement_rpcs), for a service with a `state` method. Every method refuses a revoked caller, unless
 /// it is listed under `open_to_revoked`.
 macro_rules! wan_rpcs {
     (
         $service:ty: $($name:ident($request:ty) -> $response:ty;)+
         @open_to_revoked: $($open:tt)+
     ) => {
-        $crate::rpcs::rpcs! { $service: $($open)+ }
+        carrack_http::implement_rpcs! { $service: $($open)+ }
 
         $(fn $name<'service: 'future, 'future>(
             &'service self,
             request: tonic::Request<$request>,
-        ) -> $crate::rpcs::RpcFuture<'future, $response> {
-            fn call(service: &$service, request: tonic::Request<$request>) -> $crate::rpcs::RpcFuture<'_, $response> {
+        ) -> carrack_http::rpcs::RpcFuture<'future, $response> {
+            fn call(service: &$service, request: tonic::Request<$request>) -> carrack_http::rpcs::RpcFuture<'_, $response> {
                 match $crate::wan::callers::admit(&service.state(), &request) {
                     Ok(()) => Box::pin(service.$name(request)),
                     Err(refusal) => Box::pin(std::future::ready(Err(refusal))),

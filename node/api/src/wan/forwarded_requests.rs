@@ -8,7 +8,11 @@ use carrack_authority::{
     id::Revision,
     recovery::{command::RecoveryCommand, switchover::SwitchoverId},
 };
-use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
+use carrack_base::log;
+use carrack_http::{
+    forwarding::message::{WAN_MESSAGE_BYTES_MAX, request_from_wire, response_to_wire},
+    serve::DRAIN_TIMEOUT,
+};
 use carrack_proto::{
     convert::wan::{name_from_wire, switchover::report_to_wire, table_from_wire},
     stored::Kind,
@@ -18,12 +22,7 @@ use carrack_proto::{
         ReportRoleRequest, ReportRoleResponse, ReportSwitchoverRequest, ReportSwitchoverResponse, calls_server,
     },
 };
-use carrack_server::federation::{
-    forwarding::{request_from_wire, response_to_wire},
-    roles::seal_envelope,
-    switchover::connection_error,
-    wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX},
-};
+use carrack_server::federation::{roles::seal_envelope, switchover::connection_error, wan::ReplicaLog};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -34,14 +33,15 @@ use super::{
     PeerInterceptor, REQUEST_BYTES_MAX, WanParts, callers::wan_rpcs, malformed, peer, quotas::DatacenterQuotas, record,
     reports::READ_TIMEOUT, shutdown_status, wait_for_shutdown,
 };
-use crate::http::{
-    ApiState, Listener,
-    forwarding::{
-        inbound::{Forwarder, handle_forwarded},
-        outbound::wait_for_replication,
+use crate::{
+    http::{
+        self, ApiState, Listener,
+        forwarding::{
+            inbound::{Forwarder, handle_forwarded},
+            outbound::wait_for_replication,
+        },
     },
-    serve::DRAIN_TIMEOUT,
-    {self},
+    wan::peer::attach_peer_datacenter,
 };
 
 /// The `ForwardedRequestService` gRPC service, which runs forwarded requests through the HTTP router.

@@ -1,19 +1,18 @@
 //! Passes the identity of the sending server to the gRPC services on the WAN port.
 
 use carrack_authority::x509::ServerId;
+use carrack_base::tls::peer::PeerIdentity;
 use tonic::{Request, Status};
-
-use super::peer::PeerIdentity;
 
 /// The remote server that sent a request. The request's permissions depend on that server's datacenter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerDatacenter {
+pub(crate) struct PeerDatacenter {
     /// The server ID from the peer's certificate.
     pub server: ServerId,
 }
 
 /// A gRPC interceptor for the WAN port. It adds the [`PeerDatacenter`] to the extensions of each request.
-pub fn attach_peer_datacenter(mut request: Request<()>) -> Result<Request<()>, Status> {
+pub(crate) fn attach_peer_datacenter(mut request: Request<()>) -> Result<Request<()>, Status> {
     let server = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.server.clone());
     let server = server.ok_or_else(|| {
         Status::unauthenticated(
@@ -29,8 +28,10 @@ pub fn attach_peer_datacenter(mut request: Request<()>) -> Result<Request<()>, S
 mod tests {
     use std::sync::Arc;
 
+    use carrack_authority::{id::NodeId, spiffe::Name};
+    use uuid::Uuid;
+
     use super::*;
-    use crate::tls::testing::ServerCa;
 
     #[test]
     fn a_request_carries_the_datacenter_of_its_peers_certificate_or_is_refused() {
@@ -44,7 +45,8 @@ mod tests {
         request.extensions_mut().insert(PeerIdentity::unauthenticated(address));
         assert_eq!(attach_peer_datacenter(request).unwrap_err().code(), tonic::Code::Unauthenticated);
 
-        let server = ServerCa::new(2, "dc2").id(3);
+        let datacenter = Name::parse("datacenter", "dc2").unwrap();
+        let server = ServerId { cluster: Uuid::nil(), datacenter, node: NodeId(3) };
         let mut request = Request::new(());
         let presented = Some(Arc::new(server.clone()));
         request.extensions_mut().insert(PeerIdentity { server: presented, ..PeerIdentity::unauthenticated(address) });

@@ -10,15 +10,13 @@ use carrack_authority::{
         takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
     },
 };
-use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
+use carrack_base::log;
 use carrack_federation::Log;
 use carrack_proto::{
     server::{
         DatacenterReport, HandbackRequest, HandbackResponse, SupersedeRequest, SupersedeResponse, reports_server,
     },
-    stored::{
-        Kind, {self},
-    },
+    stored::{self, Kind},
 };
 use carrack_server::{
     context::ServerContext,
@@ -37,8 +35,9 @@ use super::{
     quotas::DatacenterQuotas,
     record,
 };
-use crate::http::{
-    ApiState, {self},
+use crate::{
+    http::{self, ApiState},
+    wan::peer::attach_peer_datacenter,
 };
 
 /// How long a request waits for the leader to confirm that this server's state is current.

@@ -30,6 +30,7 @@ use super::{
 use crate::{
     address::parse_host_name,
     data_directory::{has_detected_address, listens_on_ipv6, read_node_identity, remembered_address},
+    keys::recipient::Recipient,
 };
 
 /// The highest value of `ca.client_renewals_per_hour`: one per second.
@@ -251,8 +252,9 @@ fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
     const NAME: &str = "recovery_recipient";
     let remedy = "generate a key with `age-keygen` and use its public key, which starts with age1";
     let recipient = reader.read(NAME, remedy, |text| {
-        let parse = |text: &str| text.trim().parse::<age::x25519::Recipient>().map(|key| key.to_string());
-        let recipients = text.split(SEPARATOR).map(parse).collect::<Result<BTreeSet<_>, _>>()?;
+        let parse = |text: &str| text.trim().parse::<Recipient>().map(|key| key.to_string());
+        let recipients = text.split(SEPARATOR).map(parse).collect::<Result<BTreeSet<_>, _>>();
+        let recipients = recipients.map_err(|error| error.to_string())?;
         match recipients.len() {
             0..=RECOVERY_RECIPIENTS_MAX => Ok(Vec::from_iter(recipients).join(RECIPIENT_SEPARATOR)),
             count => Err(format!("{count} recipients are listed, but the limit is {RECOVERY_RECIPIENTS_MAX}")),

@@ -11,11 +11,10 @@ use std::{
 };
 
 use carrack_ports::{Directory, Files};
-use carrack_raft::{OpenEngine, engine::SledEngine};
 use rustix::fs::{StatVfs, statvfs};
 
 use super::{
-    AUDIT, DataDirectoryError, KEYS, LOG, SNAPSHOTS,
+    AUDIT, DataDirectoryError, KEYS, SNAPSHOTS,
     audit_files::{AuditDirectory, AuditFiles},
     io_error,
 };
@@ -40,9 +39,6 @@ pub trait StorageBackend: Send + Sync {
 
     /// Opens the key store.
     fn keys(&self) -> Result<Arc<dyn KeyStore>, KeyStoreError>;
-
-    /// Returns a function that opens the Raft log's storage engine.
-    fn log(&self) -> OpenEngine;
 
     /// Opens the snapshot directory, which also holds the high-water file.
     fn snapshots(&self) -> io::Result<Arc<dyn Files>>;
@@ -99,11 +95,6 @@ impl StorageBackend for LocalDirectory {
 
     fn keys(&self) -> Result<Arc<dyn KeyStore>, KeyStoreError> {
         Ok(Arc::new(FileKeyStore::open(&self.root.join(KEYS))?))
-    }
-
-    fn log(&self) -> OpenEngine {
-        let path = self.root.join(LOG);
-        Box::new(move || Ok(Box::new(SledEngine::open(&path)?)))
     }
 
     fn snapshots(&self) -> io::Result<Arc<dyn Files>> {

@@ -177,11 +177,11 @@ impl std::fmt::Debug for ClientDialer {
 }
 
 /// Returns a placeholder server name, which rustls requires. Servers are identified by their URI SAN, not by host name.
-pub(super) fn placeholder_server_name() -> ServerName<'static> {
+pub fn placeholder_server_name() -> ServerName<'static> {
     ServerName::try_from("server.carrack.invalid").expect("the placeholder TLS server name is a valid DNS name")
 }
 
-pub(super) fn timed_out(_: tokio::time::error::Elapsed) -> io::Error {
+pub fn timed_out(_: tokio::time::error::Elapsed) -> io::Error {
     io::Error::from(io::ErrorKind::TimedOut)
 }
 

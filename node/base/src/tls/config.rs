@@ -54,14 +54,14 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 }
 
 /// Returns the signature algorithms that are accepted in certificates and handshakes.
-pub(super) fn signature_algorithms() -> &'static WebPkiSupportedAlgorithms {
+pub fn signature_algorithms() -> &'static WebPkiSupportedAlgorithms {
     static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
         LazyLock::new(|| provider().signature_verification_algorithms);
     &ALGORITHMS
 }
 
 /// Builds the server configuration for mTLS between servers. `rule` verifies the client's certificate.
-pub(super) fn mutual_server<R: AdmissionRule + ?Sized + 'static>(
+pub fn mutual_server<R: AdmissionRule + ?Sized + 'static>(
     identity: Arc<ServerIdentity>,
     rule: Arc<R>,
     clock: &TlsClock,
@@ -135,7 +135,7 @@ fn harden(config: &mut Config, alpn: Alpn) {
 }
 
 /// Builds the client configuration for mTLS between servers. `rule` verifies the server's certificate.
-pub(super) fn mutual_client<R: AdmissionRule + ?Sized + 'static>(
+pub fn mutual_client<R: AdmissionRule + ?Sized + 'static>(
     identity: Arc<ServerIdentity>,
     rule: Arc<R>,
     clock: &TlsClock,

@@ -25,8 +25,7 @@ use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
 use crate::{
-    config::CertificateFiles, input_file::read_text, keys::server_keys::ServerCredential, log,
-    telemetry::expiry::validity,
+    config::CertificateFiles, input_file::read_text, keys::secret::SecretKey, log, telemetry::expiry::validity,
 };
 
 /// Maximum size of an operator's certificate chain or key file.
@@ -194,8 +193,16 @@ async fn read_file(path: &Path) -> Result<Zeroizing<String>, CertificateFileErro
 }
 
 /// Converts a DER certificate to the rustls type.
-pub(super) fn certificate(der: &Der) -> CertificateDer<'static> {
+pub fn certificate(der: &Der) -> CertificateDer<'static> {
     CertificateDer::from(der.as_bytes().to_vec())
+}
+
+/// The TLS certificate and private key with which this server authenticates to its peers.
+#[derive(Debug)]
+pub struct ServerCredential {
+    pub key: SecretKey,
+    /// The server's certificate and the server CA's certificates as PEM, in the order in which they are presented.
+    pub chain_pem: String,
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use super::{
 
 /// The peer's role in a TLS connection, which determines the required extended key usage (RFC 5280 section 4.2.1.12).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PeerSide {
+pub enum PeerSide {
     /// The peer accepted the connection.
     Server,
     /// The peer opened the connection.
@@ -29,7 +29,7 @@ pub(super) enum PeerSide {
 }
 
 impl PeerSide {
-    pub(super) fn usage(self) -> KeyUsage {
+    pub fn usage(self) -> KeyUsage {
         match self {
             Self::Server => KeyUsage::server_auth(),
             Self::Client => KeyUsage::client_auth(),
@@ -39,7 +39,7 @@ impl PeerSide {
     /// Returns the extended key usage that the peer's leaf must contain. It is checked separately, because webpki can
     /// only require it of every CA certificate in the path or of none, and a cross-signed root has no extended key
     /// usage.
-    pub(super) fn purpose(self) -> Purpose {
+    pub fn purpose(self) -> Purpose {
         match self {
             Self::Server => Purpose::ServerAuth,
             Self::Client => Purpose::ClientAuth,
@@ -59,7 +59,7 @@ pub(super) trait PeerRule: fmt::Debug + Send + Sync {
 }
 
 /// Accepts or rejects a peer without returning its identity, which is all that rustls needs.
-pub(super) trait AdmissionRule: fmt::Debug + Send + Sync {
+pub trait AdmissionRule: fmt::Debug + Send + Sync {
     /// Accepts or rejects the chain that a peer presented, leaf first.
     fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal>;
 }

@@ -41,10 +41,12 @@ use super::{
     trust::{ServerTrust, TrustedServers},
     wan_trust::{TrustedDatacenter, WanTrust},
 };
-use crate::keys::{
-    aws_lc::AwsLcKeyFactory,
-    secret::{KeyFactory, SecretKey},
-    server_keys::ServerCredential,
+use crate::{
+    keys::{
+        aws_lc::AwsLcKeyFactory,
+        secret::{KeyFactory, SecretKey},
+    },
+    tls::identity::ServerCredential,
 };
 
 /// The connections from an acceptor.

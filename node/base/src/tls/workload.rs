@@ -27,7 +27,7 @@ use super::{
     peer::PeerRefusal,
     peer_policy::{AdmissionRule, PeerSide},
 };
-use crate::keys::server_keys::ServerCredential;
+use crate::tls::identity::ServerCredential;
 
 /// Size of the in-memory pipe between the two sides. It holds a handshake flight with two certificate chains.
 const BUFFER_BYTES: usize = 64 * 1024;

@@ -2,36 +2,35 @@
 
 use std::{io::Write, sync::Arc};
 
+use carrack_agent_api::agent::{Agent, AgentPorts};
 use carrack_authority::cluster::agent_settings::Setting;
 use carrack_base::{
     config::{LoadedConfig, agent::AgentConfig},
+    log,
     open_files::OpenFileLimit,
     telemetry::{hardening::harden_process, logs},
 };
 use carrack_ports::error_chain::format_chain;
-use carrack_startup::{Agent, AgentPorts};
 
-use super::{runtime, setup, start_logs};
-use crate::cli::{
-    agent::{AgentArgs, AgentLogin},
+use crate::{
+    agent::{AgentLogin, RunAgentArgs},
     error::CliError,
     output::visible,
-    server::{
-        signals::{ConfigReloader, ReloadSignal, ShutdownSignals},
-        systemd,
-    },
+    process::{runtime, setup, start_logs},
+    signals::{ConfigReloader, ReloadSignal, ShutdownSignals},
+    systemd,
 };
 
 /// Runs an agent until SIGINT or SIGTERM.
-pub(in crate::cli) fn agent(
-    arguments: &AgentArgs,
+pub(super) fn agent(
+    arguments: &RunAgentArgs,
     login: Option<&AgentLogin>,
     output: &mut (dyn Write + Send),
 ) -> Result<(), CliError> {
     let (loaded, options) = arguments.resolve(login.map(|login| &login.token))?;
     let reloader = prepare_process(arguments, &loaded)?;
     for warning in login.iter().flat_map(|login| &login.warnings) {
-        tracing::warn!("{warning}");
+        log::warn!("{warning}");
     }
 
     runtime()?.block_on(async {
@@ -46,7 +45,7 @@ pub(in crate::cli) fn agent(
         announce(&agent, &loaded.config, output)?;
         run_until_shutdown(&agent, reloads, shutdown, &reloader).await;
 
-        tracing::info!("stopping");
+        log::info!("stopping");
         agent.stop().await;
         if arguments.leave_on_stop {
             agent.leave().await;
@@ -57,12 +56,12 @@ pub(in crate::cli) fn agent(
 
 /// Starts logging, and hardens the process. Returns the reloader for SIGHUP.
 pub(super) fn prepare_process(
-    arguments: &AgentArgs,
+    arguments: &RunAgentArgs,
     loaded: &LoadedConfig<AgentConfig>,
 ) -> Result<ConfigReloader<AgentConfig>, CliError> {
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
-        tracing::warn!("{warning}");
+        log::warn!("{warning}");
     }
     harden_process();
     OpenFileLimit::raise();
@@ -107,7 +106,7 @@ pub(super) async fn run_until_shutdown(
         loop {
             let changed = settings.changed();
             if let Err(error) = logs::set_level(&settings.value(Setting::LogLevel).to_string()) {
-                tracing::error!(error = %format_chain(&error), "cannot change the log level; keeping the current one");
+                log::error!(error = %format_chain(&error), "cannot change the log level; keeping the current one");
             }
             changed.await;
         }

@@ -4,23 +4,21 @@
 use std::{io::Write, time::Duration};
 
 use carrack_agent::{join::AgentJoinError, registration::KeyStatus};
+use carrack_agent_api::agent::{Agent, AgentOptions, AgentPorts, AgentStartError};
 use carrack_authority::backoff::Backoff;
-use carrack_base::jitter;
+use carrack_base::{jitter, log};
 use carrack_client::endpoints::LOG_IN_POD_AGENT;
 use carrack_ports::error_chain::format_chain;
-use carrack_startup::{Agent, AgentOptions, AgentPorts, AgentStartError};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    agent::{announce, prepare_process, run_until_shutdown, serve_workloads},
-    setup,
-};
-use crate::cli::{
-    access::acl::binding_rule::LoginCredentialArgs,
-    agent::AgentArgs,
+use super::host::{announce, prepare_process, run_until_shutdown, serve_workloads};
+use crate::{
+    agent::RunAgentArgs,
     client::Client,
     error::CliError,
-    server::signals::{ReloadSignal, ShutdownSignals},
+    login_credential::LoginCredentialArgs,
+    process::setup,
+    signals::{ReloadSignal, ShutdownSignals},
 };
 
 /// How long a starting sidecar retries during an outage. The kubelet's own backoff would delay the pod for minutes.
@@ -30,8 +28,8 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Runs a sidecar agent until SIGINT or SIGTERM, or until the servers reject it.
-pub(in crate::cli) fn sidecar(
-    arguments: &AgentArgs,
+pub(super) fn sidecar(
+    arguments: &RunAgentArgs,
     client: Client,
     output: &mut (dyn Write + Send),
 ) -> Result<(), CliError> {
@@ -45,7 +43,7 @@ pub(in crate::cli) fn sidecar(
     result
 }
 
-async fn run(arguments: &AgentArgs, client: Client, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+async fn run(arguments: &RunAgentArgs, client: Client, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
     // As process 1 of a container, an agent without handlers would ignore SIGTERM while it waits for the servers.
     let mut shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
     let reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
@@ -67,7 +65,7 @@ async fn run(arguments: &AgentArgs, client: Client, output: &mut (dyn Write + Se
         rejection = agent.wait_for_rejection() => Err(CliError::SidecarRejected(rejection)),
     };
 
-    tracing::info!("stopping");
+    log::info!("stopping");
     agent.stop().await;
     if result.is_ok() {
         agent.leave().await;
@@ -76,7 +74,7 @@ async fn run(arguments: &AgentArgs, client: Client, output: &mut (dyn Write + Se
 }
 
 struct SidecarStartup<'a> {
-    arguments: &'a AgentArgs,
+    arguments: &'a RunAgentArgs,
     /// The options without a join token.
     options: AgentOptions,
     client: Client,
@@ -91,7 +89,7 @@ impl SidecarStartup<'_> {
         loop {
             match self.start().await {
                 Err(error) if is_transient(&error) && Instant::now() < deadline => {
-                    tracing::warn!(
+                    log::warn!(
                         error = %format_chain(&error),
                         "cannot join the datacenter; retrying. If the servers' URL is wrong, inject the pod again with \
                          `carrack inject --server-url`, or correct the servers' inject.server_url"
@@ -122,7 +120,7 @@ impl SidecarStartup<'_> {
 
         let join_token = login?;
         if stored_key.is_some() {
-            tracing::warn!("no server accepted this agent's stored key, so it logged in again with a new key");
+            log::warn!("no server accepted this agent's stored key, so it logged in again with a new key");
             Agent::reset(data_dir, self.ports)?;
         }
 

@@ -9,12 +9,12 @@ use carrack_base::{
     config::CertificateFiles,
 };
 
-use crate::cli::{access::namespace::scope::NamespaceSelection, error::CliError, files, output::Output};
+use crate::{error::CliError, files, namespace::NamespaceSelection, output::Output};
 
 /// The server address if no flag or variable sets one.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:8500";
 /// The variables that supply a token, in order of precedence.
-pub(crate) const TOKEN_VARIABLES: &[&str] = &["CARRACK_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
+pub const TOKEN_VARIABLES: &[&str] = &["CARRACK_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"];
 
 /// The global connection flags. Each falls back to a `CARRACK_*` variable, and then to Consul's equivalent.
 #[derive(Clone, Default, clap::Args)]
@@ -61,7 +61,7 @@ pub struct Connection {
 impl Connection {
     /// Rereads the token file, so that a long-running command uses a replaced token. While the file is missing or
     /// empty, as during its replacement, the first token is used.
-    pub(super) fn current_token(&self) -> Option<String> {
+    pub(crate) fn current_token(&self) -> Option<String> {
         let text = self.token_file.as_ref().and_then(|path| files::secret_text(path).ok());
         text.map(|text| text.trim().to_owned()).filter(|token| !token.is_empty()).or_else(|| self.token.clone())
     }
@@ -117,7 +117,7 @@ impl ConnectionArgs {
     }
 
     /// Warns about a suspicious address, and about empty flags that hide a variable.
-    pub(crate) fn print_warnings(&self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) {
+    pub fn print_warnings(&self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) {
         let flag = self.http_addr.as_deref().map(|address| ("--http-addr", address));
         let variable = first_variable(environment, &["CARRACK_HTTP_ADDR", "CONSUL_HTTP_ADDR"]);
         if let Some((source, address)) = flag.or(variable) {
@@ -136,7 +136,7 @@ impl ConnectionArgs {
     }
 
     /// Returns the namespace that the flags and environment select, for commands that do not connect to a server.
-    pub(crate) fn selection(&self, environment: &BTreeMap<String, String>) -> Result<NamespaceSelection, CliError> {
+    pub fn selection(&self, environment: &BTreeMap<String, String>) -> Result<NamespaceSelection, CliError> {
         Ok(NamespaceSelection::from_validated(self.validated_namespace(environment)?.as_deref()))
     }
 
@@ -152,7 +152,7 @@ pub(crate) fn namespace_variable(environment: &BTreeMap<String, String>) -> Opti
 }
 
 /// Returns the name and value of the first of these variables that is not empty.
-pub(crate) fn first_variable<'a>(
+pub fn first_variable<'a>(
     environment: &'a BTreeMap<String, String>,
     names: &[&'static str],
 ) -> Option<(&'static str, &'a str)> {
@@ -185,7 +185,7 @@ fn checked_namespace(text: &str) -> Result<String, CliError> {
 
 /// Validates an address and returns it with a scheme and without a trailing slash. Accepts a bare `host:port`, as
 /// Consul's tools do.
-pub(crate) fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliError> {
+pub fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliError> {
     if let Some((before, host)) = text.rsplit_once('@') {
         // The text before the `@` may be a user name and password, so the error omits it.
         let scheme = before.split_once("://").map(|(scheme, _)| format!("{scheme}://")).unwrap_or_default();
@@ -226,7 +226,7 @@ pub(crate) fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliE
 }
 
 /// Warns if the address of an HTTP API is probably a mistake. `source` is the flag or variable that supplied it.
-pub(crate) fn warn_of_address(source: &str, text: &str, output: &mut Output<'_>) {
+pub fn warn_of_address(source: &str, text: &str, output: &mut Output<'_>) {
     let warning = normalize_address(text, true).ok().and_then(|url| url_warning(&url));
 
     // An invalid URL fails the command with its own error.

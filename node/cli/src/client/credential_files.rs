@@ -1,6 +1,6 @@
 //! Rereads the CA and token files before each request, so that a long-running command uses their replacements.
 
-use carrack_base::file_worker;
+use carrack_base::{file_worker, log};
 
 use super::{Client, ca_modification_times, http_client};
 
@@ -16,7 +16,7 @@ impl Client {
 
             if let Err(error) = reload.await {
                 // The worker has already logged a warning about a blocked path.
-                tracing::debug!(%error, "cannot check the CA file; keeping the previous certificates");
+                log::debug!(%error, "cannot check the CA file; keeping the previous certificates");
             }
         }
 
@@ -34,7 +34,7 @@ impl Client {
 
         match http_client(&self.connection) {
             Ok((http, _)) => current().0 = http,
-            Err(error) => tracing::warn!(%error, "cannot reread the CA file; keeping the previous certificates"),
+            Err(error) => log::warn!(%error, "cannot reread the CA file; keeping the previous certificates"),
         }
         current().1 = modified;
     }

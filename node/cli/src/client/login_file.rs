@@ -20,7 +20,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
-use crate::cli::{
+use crate::{
     error::CliError,
     files::{self, DIRECTORY_MODE, FILE_BYTES_MAX, FILE_MODE},
     output::Output,
@@ -39,20 +39,20 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 /// A person's token, and the datacenter that created it.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct SavedLogin {
+pub struct SavedLogin {
     #[serde(rename = "AccessorID")]
-    pub(crate) accessor_id: String,
+    pub accessor_id: String,
     #[serde(rename = "SecretID")]
-    pub(crate) secret_id: Secret,
+    pub secret_id: Secret,
     /// In RFC 3339 format.
-    pub(crate) expiration_time: String,
-    pub(crate) datacenter: String,
-    pub(crate) trust_domain: String,
+    pub expiration_time: String,
+    pub datacenter: String,
+    pub trust_domain: String,
 }
 
 impl SavedLogin {
     /// If the time is invalid, the server decides whether the token has expired.
-    pub(crate) fn is_expired(&self) -> bool {
+    pub fn is_expired(&self) -> bool {
         self.expires_at().is_some_and(|time| time <= SystemClock.now())
     }
 
@@ -79,28 +79,28 @@ enum ReadError {
 }
 
 /// The location of a user's saved logins.
-pub(crate) struct LoginFile {
+pub struct LoginFile {
     directory: PathBuf,
 }
 
 impl LoginFile {
     /// Returns `None` if the user has no state directory. The XDG specification requires ignoring relative paths.
-    pub(crate) fn from_environment(environment: &BTreeMap<String, String>) -> Option<Self> {
+    pub fn from_environment(environment: &BTreeMap<String, String>) -> Option<Self> {
         let absolute_path = |name: &str| environment.get(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let state = absolute_path("XDG_STATE_HOME").or_else(|| Some(absolute_path("HOME")?.join(".local/state")))?;
         Some(Self { directory: state.join("carrack") })
     }
 
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.directory.join(FILE_NAME)
     }
 
-    pub(crate) fn check_writable(&self) -> Result<(), CliError> {
+    pub fn check_writable(&self) -> Result<(), CliError> {
         files::check_writable(&self.directory)
     }
 
     /// Returns the login for `address`. An unusable file causes only a warning, because many commands need no token.
-    pub(crate) fn find(&self, address: &str, output: &mut Output<'_>) -> Option<SavedLogin> {
+    pub fn find(&self, address: &str, output: &mut Output<'_>) -> Option<SavedLogin> {
         let path = self.path();
 
         // An inaccessible directory is normal: `sudo -u` can keep the HOME of another user.
@@ -122,7 +122,7 @@ impl LoginFile {
     }
 
     /// Saves the login for `address`, and returns the one that it replaces.
-    pub(crate) async fn save(
+    pub async fn save(
         &self,
         address: &str,
         login: SavedLogin,
@@ -144,7 +144,7 @@ impl LoginFile {
     }
 
     /// Removes `login`, but not a newer login that another command has saved in the meantime.
-    pub(crate) async fn remove(&self, login: &SavedLogin, output: &mut Output<'_>) -> Result<(), CliError> {
+    pub async fn remove(&self, login: &SavedLogin, output: &mut Output<'_>) -> Result<(), CliError> {
         let _lock = self.lock().await?;
         let mut contents = self.read_or_set_aside(output)?;
 
@@ -222,7 +222,8 @@ fn file_error(action: &'static str, path: &Path, source: io::Error) -> CliError 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{block_on, output::Format};
+    use crate::output::Format;
+    use crate::process::block_on;
 
     fn login(secret: &str, year: usize) -> SavedLogin {
         SavedLogin {

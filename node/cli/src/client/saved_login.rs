@@ -9,37 +9,23 @@ use super::{
     Client,
     login_file::{LoginFile, SavedLogin},
 };
-use crate::cli::{
-    Command,
-    access::acl::AclCommand,
-    certificates::leaf::LeafCommand,
+use crate::{
     error::{CliError, TokenSource},
     output::Output,
 };
 
 /// Whether a saved login can be sent to its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LoginStatus {
+pub enum LoginStatus {
     Usable,
     Expired,
     /// The address is on loopback, and no longer leads to the datacenter that created the token.
     OtherDatacenter,
 }
 
-/// Returns whether a command that connects to a server acts with the saved login.
-pub(crate) const fn applies_to(command: &Command) -> bool {
-    match command {
-        // A renewal loop would outlive the person's token.
-        Command::Leaf(LeafCommand::Get(arguments)) => !arguments.renewal.renew && arguments.login.is_none(),
-        // `logout` reads the file itself, and the other two have their own credentials.
-        Command::Logout | Command::Login(_) | Command::Acl(AclCommand::Bootstrap { .. }) => false,
-        _ => true,
-    }
-}
-
 impl Client {
     /// Adds the token of the saved login, unless a flag or variable has supplied one.
-    pub(crate) async fn with_saved_login(
+    pub async fn with_saved_login(
         self,
         environment: &BTreeMap<String, String>,
         output: &mut Output<'_>,
@@ -63,7 +49,7 @@ impl Client {
     }
 
     /// Returns the saved login for this client's address, unless a flag or variable has supplied a token.
-    pub(crate) fn find_saved_login(
+    pub fn find_saved_login(
         &self,
         environment: &BTreeMap<String, String>,
         output: &mut Output<'_>,
@@ -73,13 +59,13 @@ impl Client {
         Some((file, login))
     }
 
-    pub(crate) fn with_login(&self, login: &SavedLogin) -> Self {
+    pub fn with_login(&self, login: &SavedLogin) -> Self {
         Self { token_source: TokenSource::SavedLogin, ..self.with_token(login.secret_id.expose().into()) }
     }
 
     /// A loopback address may be a tunnel, whose destination can change. The comparison prevents accidents, but does
     /// not authenticate the server.
-    pub(crate) async fn check_login(&self, login: &SavedLogin) -> Result<LoginStatus, CliError> {
+    pub async fn check_login(&self, login: &SavedLogin) -> Result<LoginStatus, CliError> {
         if login.is_expired() {
             return Ok(LoginStatus::Expired);
         }
@@ -102,18 +88,8 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-    use crate::cli::{Cli, client::connection::Connection};
-
-    #[test]
-    fn a_renewal_loop_does_not_use_the_saved_login() {
-        let applies = |line: &str| applies_to(&Cli::parse_from(line.split(' ')).command);
-
-        assert!(applies("carrack leaf get web --out web"));
-        assert!(!applies("carrack leaf get web --out web --renew"));
-    }
+    use crate::client::connection::Connection;
 
     #[test]
     fn a_client_for_another_address_drops_the_saved_login() {

@@ -7,7 +7,7 @@ use reqwest::{
 use rustls_pki_types::DnsName;
 
 use super::connection::Connection;
-use crate::cli::error::CliError;
+use crate::error::CliError;
 
 /// Resolves every name to the addresses of one host.
 pub(super) struct FixedHost(String);

@@ -8,16 +8,19 @@ use std::{collections::BTreeMap, path::Path};
 use carrack_authority::text::redacted::{Redacted, UNMARKED};
 use carrack_client::url::encode_path_segment;
 
-use crate::cli::ca::config::is_ca_config_key;
-
 /// Prefixes of the environment variables that the CLI reads.
 const VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];
 
 /// Replaces each possibly secret argument or environment variable value in `text` with its kind and length.
-pub(crate) fn redact_secrets(text: &str, arguments: &[String], environment: &BTreeMap<String, String>) -> String {
+pub fn redact_secrets(
+    text: &str,
+    arguments: &[String],
+    environment: &BTreeMap<String, String>,
+    is_setting: fn(&str) -> bool,
+) -> String {
     let is_read = |name: &str| VARIABLES.iter().any(|prefix| name.starts_with(prefix));
     let variables = environment.iter().filter(|(name, _)| is_read(name)).map(|(_, value)| value);
-    let candidates = arguments.iter().chain(variables).flat_map(|value| parts(value));
+    let candidates = arguments.iter().chain(variables).flat_map(|value| parts(value, is_setting));
     let mut secrets: Vec<&str> = candidates.filter(|part| may_be_secret(part)).collect();
 
     // Replace the longest secrets first, because they may contain shorter ones.
@@ -32,16 +35,16 @@ pub(crate) fn redact_secrets(text: &str, arguments: &[String], environment: &BTr
 /// Returns the substrings of `value` that a message might quote: the whole value, its lines, its words, and the text on
 /// either side of the first `=` in each.
 ///
-/// clap cuts an argument at `=` if it starts like a flag, which a PEM key does. CA configuration key names are not
+/// clap cuts an argument at `=` if it starts like a flag, which a PEM key does. The names of settings are not
 /// secret, so only their values are returned.
-fn parts(value: &str) -> impl Iterator<Item = &str> {
+fn parts(value: &str, is_setting: fn(&str) -> bool) -> impl Iterator<Item = &str> {
     let pieces = std::iter::once(value).chain(value.lines()).chain(value.split_whitespace());
-    let parts = pieces.flat_map(|piece| match piece.split_once('=') {
-        Some((name, after)) if is_ca_config_key(name.trim()) => [None, None, Some(after)],
+    let parts = pieces.flat_map(move |piece| match piece.split_once('=') {
+        Some((name, after)) if is_setting(name.trim()) => [None, None, Some(after)],
         Some((before, after)) => [Some(piece), Some(before), Some(after)],
         None => [Some(piece), None, None],
     });
-    parts.flatten().filter(|part| !is_ca_config_key(part.trim()))
+    parts.flatten().filter(move |part| !is_setting(part.trim()))
 }
 
 fn may_be_secret(part: &str) -> bool {
@@ -62,66 +65,6 @@ fn is_path(part: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Covers a PEM key that is pasted as one line, without its line breaks. clap mistakes it for a flag and quotes it
-    /// up to its first `=`.
-    #[test]
-    fn private_key_is_redacted_in_any_argument_position() {
-        let body = "MHcCAQEEICNppWDIbO68afunemUzoAoGCCqGSM49AwEHoUQDQgAE/x+9aLq0bA";
-        let one_line = format!("-----BEGIN EC PRIVATE KEY-----{body}==-----END EC PRIVATE KEY-----");
-        let lines = format!("-----BEGIN EC PRIVATE KEY-----\n{body}\n/kZ81{body}==\n-----END EC PRIVATE KEY-----\n");
-
-        for key in [&one_line, &lines, &format!("{body}==")] {
-            for command in [
-                &["acl", "token", "create", "--policy", key][..],
-                &["acl", "token", "create", "--service-identity", key],
-                &["acl", "policy", "create", "--name", key],
-                &["acl", "policy", "create", "--name", "x", "--rules", key],
-                &["--token", key, "status"],
-                &["--namespace", key, "status"],
-                &["intention", "create", key, "web", "--allow"],
-                &["namespace", "create", key],
-                &["leaf", "get", key],
-                &["leaf", "revoke", key],
-                &["ca", "config", key],
-                &["no-such-command", key],
-            ] {
-                let arguments = ["carrack", "--http-addr", "127.0.0.1:1"].iter().chain(command).map(Into::into);
-                let mut output = Vec::new();
-                let mut errors = Vec::new();
-                let _ = crate::cli::run(arguments, &BTreeMap::new(), &mut output, &mut errors, false);
-
-                let errors = String::from_utf8(errors).expect("the error output is UTF-8");
-                assert!(errors.starts_with("error: "), "{errors}");
-                assert!(!errors.contains("MHcC") && !errors.contains("kZ81"), "{command:?}: {errors}");
-            }
-        }
-    }
-
-    #[test]
-    fn names_of_settings_flags_and_commands_are_not_redacted() {
-        let redact = |text: &str, argument: &str| redact_secrets(text, &[argument.to_owned()], &BTreeMap::new());
-        let message = "unknown field `x`; known are LeafCertTTL, IntermediateCertTTL, write LeafCertTTL=24h";
-
-        for argument in
-            ["LeafCertTTL = 48h", "LeafCertTTL=", "LeafCertTTL", "IntermediateCertTTL=x", "leaf_cert_ttl=1h"]
-        {
-            assert_eq!(redact(message, argument), message, "{argument}");
-        }
-        assert_eq!(
-            redact("Token=hvs.CAES", "Token=hvs.CAES"),
-            "Token=(a Vault token of 8 characters, not repeated here)"
-        );
-
-        let mut commands = vec![<crate::cli::Cli as clap::CommandFactory>::command()];
-        while let Some(command) = commands.pop() {
-            commands.extend(command.get_subcommands().cloned());
-            let flags = command.get_arguments().filter_map(|argument| Some(format!("--{}", argument.get_long()?)));
-            for name in flags.chain([command.get_name().to_owned()]) {
-                assert_eq!(Redacted::new(&name).secret_kind(), None, "{name}");
-            }
-        }
-    }
-
     #[test]
     fn possible_secrets_in_arguments_and_variables_are_redacted() {
         let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMGByqGSM49AgEGCCqGSM49\n-----END PRIVATE KEY-----";
@@ -133,7 +76,7 @@ mod tests {
             "cannot use '{uuid}', {path}, web or hvs.CAESIJ: found {key}; line 2 is MIGHAgEAMBMGByqGSM49AgEGCCqGSM49"
         );
 
-        let redacted = redact_secrets(&text, &arguments, &variables);
+        let redacted = redact_secrets(&text, &arguments, &variables, |_| false);
 
         for secret in [uuid, "MIGH", "CAESIJ"] {
             assert!(!redacted.contains(secret), "{redacted}");

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use carrack_authority::text::redacted::Redacted;
 
-pub(crate) const ADVICE: &str = "to read the token from a file, put `@` before the path, as in `@/path/to/token`";
+pub const ADVICE: &str = "to read the token from a file, put `@` before the path, as in `@/path/to/token`";
 
 const PATH_PREFIXES: [&str; 4] = ["/", "./", "../", "~/"];
 
 /// Returns whether `token` starts like a path, or names an existing file.
-pub(crate) fn is_path(token: &str) -> bool {
+pub fn is_path(token: &str) -> bool {
     if PATH_PREFIXES.iter().any(|prefix| token.starts_with(prefix)) {
         return true;
     }
@@ -22,23 +22,6 @@ pub(crate) fn is_path(token: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_path_as_a_join_token_gets_advice_and_is_not_printed() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = directory.path().to_str().unwrap();
-
-        for command in ["server", "agent"] {
-            let arguments = ["carrack", command, "--validate", "--data-dir", data, "--join", "/missing/secret-file"];
-            let mut errors = Vec::new();
-            let status =
-                crate::cli::run(arguments.map(Into::into), &Default::default(), &mut Vec::new(), &mut errors, false);
-
-            let errors = String::from_utf8(errors).unwrap();
-            assert_ne!(status, std::process::ExitCode::SUCCESS);
-            assert!(errors.contains(ADVICE) && !errors.contains("secret-file"), "{errors}");
-        }
-    }
 
     #[test]
     fn paths_are_distinguished_from_tokens_and_file_references() {

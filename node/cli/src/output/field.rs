@@ -5,42 +5,13 @@ use std::collections::BTreeSet;
 use carrack_base::terminal_text::{escape_json, multi_line, single_line};
 use serde_json::Value;
 
-use crate::cli::{
-    Command,
-    ca::CaCommand,
-    certificates::{bundle::BundleCommand, leaf::LeafCommand},
-    error::CliError,
-};
+use crate::error::CliError;
 
 /// Maximum number of field names that an error lists.
 const LISTED_FIELDS_MAX: usize = 60;
 
-/// Fails if `command` prints no JSON, and would therefore ignore `--field`.
-pub(crate) fn check_supported(command: &Command) -> Result<(), CliError> {
-    let prints_json = match command {
-        Command::Dev(_)
-        | Command::Proxy(_)
-        | Command::Inject(_)
-        | Command::Redirect(_)
-        | Command::Completion { .. }
-        | Command::ManPages { .. }
-        | Command::Ca(CaCommand::Roots { pem: true })
-        | Command::Bundle(BundleCommand::Show { pem: true, .. }) => false,
-        Command::Server(arguments) => arguments.validate,
-        Command::Gateway(arguments) => arguments.validate,
-        Command::Agent(arguments) => arguments.validate || arguments.command.is_some(),
-        Command::Leaf(LeafCommand::Get(arguments)) => !arguments.renewal.renew,
-        _ => true,
-    };
-
-    if !prints_json {
-        return Err(CliError::usage("--field cannot be used with this command: it prints no JSON", "remove --field"));
-    }
-    Ok(())
-}
-
 /// Returns the sanitized text of the field at `path`. A list has one item per line.
-pub(super) fn render(document: &Value, path: &str) -> Result<String, CliError> {
+pub fn render(document: &Value, path: &str) -> Result<String, CliError> {
     Ok(match select(document, path).ok_or_else(|| unknown_field(document, path))? {
         Value::String(text) => format!("{}\n", multi_line(text.strip_suffix('\n').unwrap_or(&text))),
         Value::Array(items) => items.iter().map(line).collect(),
@@ -49,7 +20,7 @@ pub(super) fn render(document: &Value, path: &str) -> Result<String, CliError> {
 }
 
 /// Formats a value as one sanitized line, so that it cannot pose as further items of a list.
-pub(super) fn line(value: &Value) -> String {
+pub fn line(value: &Value) -> String {
     match value {
         Value::Null => "\n".into(),
         Value::String(text) => format!("{}\n", single_line(text)),
@@ -58,7 +29,7 @@ pub(super) fn line(value: &Value) -> String {
 }
 
 /// Follows a dotted path. In a list, a number selects one item, and a name selects that field of every item.
-pub(super) fn select(value: &Value, path: &str) -> Option<Value> {
+pub fn select(value: &Value, path: &str) -> Option<Value> {
     let (name, rest) = path.split_once('.').map_or((path, None), |(name, rest)| (name, Some(rest)));
     let descend = |child: &Value| rest.map_or_else(|| Some(child.clone()), |rest| select(child, rest));
 

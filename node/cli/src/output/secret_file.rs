@@ -12,73 +12,32 @@ use clap::Args;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::cli::{
-    Command,
-    access::acl::{self, AclCommand},
-    certificates::{
-        acme::{AcmeCommand, CredentialCommand},
-        jwt::JwtCommand,
-    },
-    cluster::{federation::FederationCommand, token::TokenCommand},
-    error::CliError,
-    files,
-};
+use crate::{error::CliError, files};
 
 /// The names of the JSON fields that contain a command's secret.
-type SecretFields = &'static [&'static str];
+pub type SecretFields = &'static [&'static str];
 
-const ACL_TOKEN_FIELDS: SecretFields = &["SecretID"];
-const JOIN_TOKEN_FIELDS: SecretFields = &["Token", "Command"];
-
-/// The flag of a command that prints a secret. The command must be listed in `SecretFile::for_command`.
+/// The flag of a command that prints a secret. The command must be listed in `carrack`'s `command_output::secret_file`.
 #[derive(Clone, Debug, Args)]
 pub struct SecretFileArgs {
     /// Write the secret to this file with mode 0600 instead of printing it; replaces an existing file
     #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
+    pub out: Option<PathBuf>,
 }
 
 /// The destination of a command's secret.
-pub(crate) struct SecretFile {
+pub struct SecretFile {
     pub(super) path: PathBuf,
     fields: SecretFields,
 }
 
 impl SecretFile {
-    /// Returns the file that `--out` names, if any. Fails if that flag or `--field` would lose the command's secret.
-    pub(crate) fn for_command(command: &Command, field: Option<&str>) -> Result<Option<Self>, CliError> {
-        let (arguments, fields): (&SecretFileArgs, SecretFields) = match command {
-            // These commands do not depend on standard output to deliver a new secret.
-            Command::Login(login) if login.token_sink_file.is_some() => return Ok(None),
-            Command::Login(login) if login.sign_in.oidc && login.file.out.is_none() => return Ok(None),
-            Command::Acl(AclCommand::Token(acl::TokenCommand::Read { file, .. })) if file.out.is_none() => {
-                return Ok(None);
-            }
-
-            // This command has its own flag, and creates no token if the file exists.
-            Command::Federation(FederationCommand::Token { out, .. }) => {
-                return match out {
-                    Some(path) if path.exists() => Ok(None),
-                    Some(path) => Self::new(path, JOIN_TOKEN_FIELDS).map(Some),
-                    None => require_secret_field(field, JOIN_TOKEN_FIELDS).map(|()| None),
-                };
-            }
-
-            Command::Acl(
-                AclCommand::Bootstrap { file, .. }
-                | AclCommand::Token(acl::TokenCommand::Clone { file, .. } | acl::TokenCommand::Read { file, .. }),
-            ) => (file, ACL_TOKEN_FIELDS),
-            Command::Acl(AclCommand::Token(acl::TokenCommand::Create(create))) => (&create.file, ACL_TOKEN_FIELDS),
-            Command::Login(login) => (&login.file, ACL_TOKEN_FIELDS),
-            Command::Token(TokenCommand::Join { file, .. } | TokenCommand::Agent { file, .. }) => {
-                (file, JOIN_TOKEN_FIELDS)
-            }
-            Command::Acme(AcmeCommand::Credential(CredentialCommand::Create { file, .. })) => (file, &["MACKey"]),
-            Command::Jwt(JwtCommand::Get(get)) => (&get.file, &["SVID"]),
-            Command::Ui { file } => (file, &["URL"]),
-            _ => return Ok(None),
-        };
-
+    /// Returns the file that `--out` names, if any. Fails if that flag or `--field` would lose the secret in `fields`.
+    pub fn select(
+        arguments: &SecretFileArgs,
+        fields: SecretFields,
+        field: Option<&str>,
+    ) -> Result<Option<Self>, CliError> {
         let Some(path) = &arguments.out else { return require_secret_field(field, fields).map(|()| None) };
         if field.is_some_and(|field| fields.contains(&field)) {
             return Err(CliError::usage(
@@ -91,7 +50,7 @@ impl SecretFile {
         Self::new(path, fields).map(Some)
     }
 
-    fn new(path: &Path, fields: SecretFields) -> Result<Self, CliError> {
+    pub fn new(path: &Path, fields: SecretFields) -> Result<Self, CliError> {
         let file = Self { path: path.into(), fields };
         files::check_writable(file.directory()).map_err(|error| file.with_own_path(error))?;
         Ok(file)
@@ -131,7 +90,7 @@ fn write_error(path: &Path, source: io::Error) -> CliError {
     CliError::File { action: "write the secret to", path: path.into(), source }
 }
 
-fn require_secret_field(field: Option<&str>, fields: SecretFields) -> Result<(), CliError> {
+pub fn require_secret_field(field: Option<&str>, fields: SecretFields) -> Result<(), CliError> {
     match field {
         Some(field) if !fields.contains(&field) => Err(CliError::usage(
             format!("nothing was created, because `--field {field}` would discard the new secret"),

@@ -6,9 +6,9 @@ use carrack_authority::spiffe::{SpiffeId, SpiffePath};
 use comfy_table::{ColumnConstraint, ContentArrangement, Row, Table, presets};
 use regex::{Captures, Regex};
 
-pub(crate) const WIDTH_MAX: u16 = 120;
+pub const WIDTH_MAX: u16 = 120;
 /// The number of hexadecimal digits in a shortened ID, unless two IDs in the table need more.
-pub(crate) const PREFIX_DIGITS_MIN: usize = 8;
+pub const PREFIX_DIGITS_MIN: usize = 8;
 /// A column of at most this width, such as a time, is never truncated.
 const NARROW_COLUMN: u16 = 24;
 /// The columns that contain IDs. Other columns may contain text that only looks like one.

@@ -16,9 +16,9 @@ use carrack_base::{
 use carrack_proxy::{ParseUpstreamError, SidecarSelector, SniRequired, Upstream, UpstreamTarget};
 use clap::Args;
 
-use crate::cli::{
-    access::namespace::scope::{NamespaceSelection, ServiceArg},
+use crate::{
     error::CliError,
+    namespace::{NamespaceSelection, ServiceArg},
     output::Output,
 };
 
@@ -82,7 +82,7 @@ impl FromStr for UpstreamArg {
     }
 }
 
-pub(super) fn sni_error(error: SniRequired) -> CliError {
+pub fn sni_error(error: SniRequired) -> CliError {
     CliError::usage(error.to_string(), "see docs/guides/gateways.md")
 }
 
@@ -99,13 +99,13 @@ impl From<Upstream> for UpstreamArg {
 }
 
 impl MeshArgs {
-    pub(crate) fn sidecar_selector(&self, selection: &NamespaceSelection) -> Result<Option<SidecarSelector>, CliError> {
+    pub fn sidecar_selector(&self, selection: &NamespaceSelection) -> Result<Option<SidecarSelector>, CliError> {
         let Some(id) = self.sidecar_for.clone() else { return Ok(None) };
         Ok(Some(SidecarSelector { id, namespace: selection.single()?.cloned() }))
     }
 
     /// Returns the upstreams with canonical service names.
-    pub(crate) fn resolve_upstreams(&self, selection: &NamespaceSelection) -> Result<Vec<Upstream>, CliError> {
+    pub fn resolve_upstreams(&self, selection: &NamespaceSelection) -> Result<Vec<Upstream>, CliError> {
         let resolve = |typed: &UpstreamArg| {
             let mut upstream = typed.upstream.clone();
             if let Some(service) = &typed.service {
@@ -118,7 +118,7 @@ impl MeshArgs {
     }
 
     /// Warns about suspicious addresses, and about an empty `--socket` that hides the variable.
-    pub(crate) fn print_warnings(&self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) {
+    pub fn print_warnings(&self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) {
         if let Some(warning) = self.to.as_deref().and_then(|address| Address::split(address).warning()) {
             output.warning(&format!("--to: {warning}"));
         }
@@ -138,12 +138,7 @@ impl MeshArgs {
 
     /// Prints a hint for each bare upstream name that resolves to the `default` namespace although `service` is in
     /// another namespace.
-    pub(crate) fn hint_at_bare_upstreams(
-        &self,
-        service: &Name,
-        selection: &NamespaceSelection,
-        output: &mut Output<'_>,
-    ) {
+    pub fn hint_at_bare_upstreams(&self, service: &Name, selection: &NamespaceSelection, output: &mut Output<'_>) {
         let namespace = service.namespace();
         if *selection != NamespaceSelection::Unnamed || namespace == DEFAULT_NAMESPACE {
             return;
@@ -161,7 +156,7 @@ impl MeshArgs {
 
     /// Returns the path of the agent's socket. Also accepts SPIFFE's URI form, such as
     /// `unix:///run/carrack/agent.sock`.
-    pub(crate) fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
+    pub fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
         let configured =
             self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());
         let text = configured.map_or(DEFAULT_SOCKET, String::as_str);

@@ -16,7 +16,7 @@ use crate::{
 pub const EXPECTED_HASH: Parameter = text("expected-hash", "Fail with 409 unless the object still has this `Hash`.");
 
 endpoints! {
-    tag: "access";
+    tag: "access", paths: ACCESS_PATHS;
 
     /// Creates the first management token.
     BOOTSTRAP_ACL: PUT "/v1/acl/bootstrap" (BootstrapRequest) -> TokenEntry;
@@ -115,7 +115,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "logins";
+    tag: "logins", paths: LOGINS_PATHS;
 
     /// Exchanges a platform credential for a token.
     LOG_IN: POST "/v1/acl/login" (LoginRequest) -> TokenEntry;
@@ -166,7 +166,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "vault";
+    tag: "vault", paths: VAULT_PATHS;
 
     /// Reports whether the server can issue certificates, with Vault's status codes.
     VAULT_HEALTH: GET "/v1/sys/health" () -> VaultHealth, [

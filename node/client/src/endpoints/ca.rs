@@ -33,7 +33,7 @@ const LEAF_FILTERS: [Parameter; 14] = [
 ];
 
 endpoints! {
-    tag: "rotation";
+    tag: "rotation", paths: ROTATION_PATHS;
 
     /// Returns the trust bundle.
     LIST_ROOTS: GET "/v1/connect/ca/roots" () -> RootsResponse, [PEM, INDEX, WAIT];
@@ -93,7 +93,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "revocation";
+    tag: "revocation", paths: REVOCATION_PATHS;
 
     /// Taints a retired root, so that agents renew the certificates under it immediately.
     TAINT_ROOT: PUT "/v1/carrack/ca/taint" (RetiredRootRequest) -> bool;
@@ -152,7 +152,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "certificates";
+    tag: "certificates", paths: CERTIFICATES_PATHS;
 
     /// Signs a CSR.
     SIGN_CSR: PUT "/v1/carrack/sign" (SignRequest) -> SignedCertificate;
@@ -188,7 +188,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "trust";
+    tag: "trust", paths: TRUST_PATHS;
 
     /// Issues a JWT-SVID.
     SIGN_JWT_SVID: PUT "/v1/carrack/jwt-svid" (JwtSvidRequest) -> JwtSvidResponse;

@@ -9,7 +9,7 @@ const LIMIT: Parameter = number("limit", "The maximum number of instances. The d
 const CONNECT: Parameter = flag("connect", "Selects the instances that accept mTLS for the query's service.");
 
 endpoints! {
-    tag: "catalog";
+    tag: "catalog", paths: CATALOG_PATHS;
 
     /// Lists the registered services, and counts their instances by health. It counts only the instances for which the
     /// token has `service:read` and `node:read`.

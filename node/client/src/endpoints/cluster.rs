@@ -16,7 +16,7 @@ use crate::{
 };
 
 endpoints! {
-    tag: "status";
+    tag: "status", paths: STATUS_PATHS;
 
     /// Returns the server's status and problems. It needs no quorum.
     READ_STATUS: GET "/v1/carrack/status" () -> StatusResponse;
@@ -42,7 +42,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "servers";
+    tag: "servers", paths: SERVERS_PATHS;
 
     /// Returns the leader's Raft address, or an empty string.
     READ_LEADER: GET "/v1/status/leader" () -> String;
@@ -93,7 +93,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "datacenters";
+    tag: "datacenters", paths: DATACENTERS_PATHS;
 
     /// Returns the names of the datacenters, with this one first.
     LIST_DATACENTERS: GET "/v1/catalog/datacenters" () -> Vec<String>;
@@ -125,7 +125,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "backups";
+    tag: "backups", paths: BACKUPS_PATHS;
 
     /// Downloads a backup.
     SAVE_BACKUP: GET "/v1/snapshot" () -> Archive;
@@ -145,7 +145,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "audit";
+    tag: "audit", paths: AUDIT_PATHS;
 
     /// Lists the servers whose audit logs can be read. It needs no quorum.
     LIST_AUDIT_SERVERS: GET "/v1/carrack/audit" () -> AuditServers;
@@ -171,7 +171,7 @@ endpoints! {
 }
 
 endpoints! {
-    tag: "Consul only";
+    tag: "Consul only", paths: CONSUL_ONLY_PATHS;
 
     /// Lists the services in Consul's catalog with their kinds, for an import. carrack does not serve this route.
     LIST_CONSUL_SERVICES: GET "/v1/internal/ui/services" () -> Vec<serde_json::Value>;

@@ -19,7 +19,7 @@ const CAS: Parameter =
     number("cas", "The result is `false` unless the entry has this `ModifyIndex`, or 0 if it is new.");
 
 endpoints! {
-    tag: "intentions";
+    tag: "intentions", paths: INTENTIONS_PATHS;
 
     /// Lists intentions, in order of precedence.
     LIST_INTENTIONS: GET "/v1/connect/intentions" () -> Vec<IntentionEntry>, BLOCKING;

@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::http::{
+use crate::{
     error::{HttpError, RETRY_AFTER},
     request::parameters::{Parameters, PresentedSecret},
 };
@@ -36,7 +36,7 @@ pub struct ForwardingLimits {
 }
 
 /// The permits that a request holds while it is being forwarded.
-pub(crate) enum ForwardingPermits<'a> {
+pub enum ForwardingPermits<'a> {
     Blocking { _token: FairPermit<TokenKey>, _anonymous: Option<SemaphorePermit<'a>> },
     NonBlocking { _token: KeyedSemaphorePermit<TokenKey>, _shared: SemaphorePermit<'a> },
 }
@@ -49,7 +49,7 @@ impl Default for ForwardingLimits {
 
 impl ForwardingLimits {
     /// One token can use half of `non_blocking`.
-    pub(crate) fn new(blocking: usize, blocking_share: usize, non_blocking: usize) -> Self {
+    pub fn new(blocking: usize, blocking_share: usize, non_blocking: usize) -> Self {
         Self {
             blocking: FairCounter::new(blocking, blocking_share),
             anonymous_blocking: Semaphore::new(ANONYMOUS_BLOCKING_MAX),
@@ -59,7 +59,7 @@ impl ForwardingLimits {
     }
 
     /// Acquires the permits for one request, or fails with a rate limit error.
-    pub(crate) async fn acquire(&self, parameters: &Parameters) -> Result<ForwardingPermits<'_>, HttpError> {
+    pub async fn acquire(&self, parameters: &Parameters) -> Result<ForwardingPermits<'_>, HttpError> {
         let token = parameters.secret.as_ref().and_then(PresentedSecret::digest);
 
         let permits =

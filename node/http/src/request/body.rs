@@ -7,11 +7,10 @@ use axum::{
     http::{HeaderMap, header},
 };
 use bytes::BytesMut;
-use carrack_server::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, may_be_archive};
 use futures::StreamExt;
 use tokio::time::timeout;
 
-use crate::http::error::HttpError;
+use crate::error::HttpError;
 
 /// Default size limit for a request body.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -30,8 +29,25 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The slowest accepted upload rate for a body of the largest size. It extends the timeout for backups.
 const BYTES_PER_SECOND_MIN: usize = 2 << 20;
 
+/// A check of a large body's first bytes, so that nothing else is buffered.
+#[derive(Clone, Copy)]
+pub struct StartCheck {
+    pub bytes: usize,
+    pub check: fn(&[u8]) -> Result<(), HttpError>,
+}
+
 /// Reads a request body of at most `bytes_max` bytes.
 pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<Bytes, HttpError> {
+    read_checked(body, headers, bytes_max, None).await
+}
+
+/// Like [`read`], but fails as soon as the start of the body does.
+pub async fn read_checked(
+    body: Body,
+    headers: &HeaderMap,
+    bytes_max: usize,
+    start: Option<StartCheck>,
+) -> Result<Bytes, HttpError> {
     let announced = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if announced.is_some_and(|announced| announced > bytes_max as u64) {
         return Err(HttpError::BodyTooLarge { bytes_max });
@@ -39,13 +55,18 @@ pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<B
 
     let limit = BODY_TIMEOUT.max(Duration::from_secs((bytes_max / BYTES_PER_SECOND_MIN) as u64));
     let expected_len = announced.and_then(|length| length.try_into().ok()).unwrap_or_default();
-    match timeout(limit, collect(body, expected_len, bytes_max)).await {
+    match timeout(limit, collect(body, expected_len, bytes_max, start)).await {
         Ok(collected) => collected,
         Err(_) => Err(HttpError::BodyTimeout(limit)),
     }
 }
 
-async fn collect(body: Body, announced: usize, bytes_max: usize) -> Result<Bytes, HttpError> {
+async fn collect(
+    body: Body,
+    announced: usize,
+    bytes_max: usize,
+    mut start: Option<StartCheck>,
+) -> Result<Bytes, HttpError> {
     let mut stream = body.into_data_stream();
     let mut collected = BytesMut::new();
     while let Some(chunk) = stream.next().await {
@@ -55,14 +76,10 @@ async fn collect(body: Body, announced: usize, bytes_max: usize) -> Result<Bytes
             return Err(HttpError::BodyTooLarge { bytes_max });
         }
 
-        let had_start = collected.len() >= START_BYTES;
         collected.extend_from_slice(&chunk);
-
-        // Only the routes for backups have this limit. They buffer nothing else, and avoid copying a growing buffer.
-        if bytes_max == ARCHIVE_BYTES_MAX && !had_start && collected.len() >= START_BYTES {
-            if !may_be_archive(&collected) {
-                return Err(BackupError::NotGzip.into());
-            }
+        if let Some(start) = start.take_if(|start| collected.len() >= start.bytes) {
+            (start.check)(&collected)?;
+            // This avoids copying a growing buffer.
             collected.reserve(announced.saturating_sub(collected.len()));
         }
     }
@@ -88,14 +105,6 @@ mod tests {
         let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(&[b'a'; 1024])));
         assert_eq!(read(Body::from_stream(endless), &HeaderMap::new(), limit).await, too_large);
         assert_eq!(read(Body::from("{}"), &HeaderMap::new(), limit).await, Ok(Bytes::from_static(b"{}")));
-    }
-
-    #[tokio::test]
-    async fn backup_upload_that_is_not_gzip_is_rejected_after_its_first_bytes() {
-        let start = stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(&[b'a'; 1024]))]);
-        let refused =
-            read(Body::from_stream(start.chain(stream::pending())), &HeaderMap::new(), ARCHIVE_BYTES_MAX).await;
-        assert_eq!(refused, Err(BackupError::NotGzip.into()));
     }
 
     #[tokio::test(start_paused = true)]

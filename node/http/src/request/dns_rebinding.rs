@@ -7,16 +7,11 @@ use std::net::SocketAddr;
 use axum::http::{HeaderMap, Method, Uri, header, uri::Authority};
 use carrack_authority::text::redacted::Redacted;
 
-use crate::http::error::HttpError;
+use crate::error::HttpError;
 
 /// Rejects a request without a token if its host name does not belong to this machine. IP addresses, `localhost`,
 /// `node` and the names in `configured` are accepted.
-pub(crate) fn refuse_unknown_host(
-    uri: &Uri,
-    headers: &HeaderMap,
-    node: &str,
-    configured: &[String],
-) -> Result<(), HttpError> {
+pub fn refuse_unknown_host(uri: &Uri, headers: &HeaderMap, node: &str, configured: &[String]) -> Result<(), HttpError> {
     let host_header = || headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<Authority>().ok());
     let Some(authority) = uri.authority().cloned().or_else(host_header) else { return Ok(()) };
 
@@ -36,13 +31,13 @@ pub(crate) fn refuse_unknown_host(
 }
 
 /// Returns whether the peer has a loopback address.
-pub(crate) fn is_loopback(peer: SocketAddr) -> bool {
+pub fn is_loopback(peer: SocketAddr) -> bool {
     peer.ip().to_canonical().is_loopback()
 }
 
 /// Rejects writes from web pages, whichever host name they use to reach the listener. This guards against DNS
 /// rebinding.
-pub(crate) fn refuse_web_pages(method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
+pub fn refuse_web_pages(method: &Method, headers: &HeaderMap) -> Result<(), HttpError> {
     if *method == Method::GET || !headers.contains_key(header::ORIGIN) {
         return Ok(());
     }

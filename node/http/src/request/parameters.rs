@@ -1,7 +1,7 @@
 //! Parses the query parameters and headers that all Consul routes share: consistency mode, blocking queries, token and
 //! datacenter.
 
-pub(crate) mod booleans;
+pub mod booleans;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -10,15 +10,16 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
 };
 use carrack_authority::{access::acl::token::secret_digest, id::Digest, spiffe::Name, text::redacted::Redacted};
-use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
+use carrack_base::{
+    config::duration, expression::Expression, identifiers::parse_uuid, telemetry::prometheus_text::MetricsFormat,
+};
 use carrack_ports::Entropy;
-use carrack_server::{federation::forwarding::AttestedCaller, service::parse_uuid};
 use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::http::error::HttpError;
+use crate::{error::HttpError, forwarding::message::AttestedCaller};
 
 /// Wait time of a blocking query that does not set `?wait=`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);

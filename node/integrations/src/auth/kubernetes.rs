@@ -19,15 +19,13 @@ pub mod workloads;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use base64::Engine;
 pub use carrack_authority::access::login::KUBERNETES;
-use carrack_authority::{spiffe::Name, text::redacted::Redacted, time::Timestamp};
-use carrack_base::{
-    keys::{
-        sealed_text::SealedText,
-        server_keys::{ServerKeys, ServerKeysError},
-    },
-    log,
+use carrack_authority::{spiffe::Name, text::redacted::Redacted};
+use carrack_base::{jwt::platform_token::unverified_claims, log};
+use carrack_keys::{
+    sealed_text::SealedText,
+    server_keys::{MethodSecrets, ServerKeysError},
 };
 use carrack_ports::{Entropy, error_chain::format_chain};
 use parking_lot::Mutex;
@@ -46,8 +44,6 @@ use self::{
 };
 use crate::auth::{endpoint::RemoteEndpoint, http_client::ApiClientFactory};
 
-/// Size limit of a token that a client presents or that is read from a file. Kubernetes tokens are about 1 KiB.
-pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// Maximum size of a pod or a service account. etcd stores up to 1.5 MiB, and a JSON escape takes six bytes for one.
 const OBJECT_BYTES_MAX: usize = 10 << 20;
 /// The annotation that sets the service name of a service account.
@@ -99,7 +95,7 @@ pub struct BoundPod {
 
 /// A client for the API servers of all `kubernetes` auth methods.
 pub struct Kubernetes {
-    keys: Arc<ServerKeys>,
+    keys: MethodSecrets,
     entropy: Arc<dyn Entropy>,
     pod: Pod,
     client_factory: Arc<dyn ApiClientFactory>,
@@ -124,7 +120,7 @@ struct Reviewer {
 
 impl Kubernetes {
     pub fn new(
-        keys: Arc<ServerKeys>,
+        keys: MethodSecrets,
         entropy: Arc<dyn Entropy>,
         pod: Pod,
         client_factory: Arc<dyn ApiClientFactory>,
@@ -432,22 +428,6 @@ pub fn has_only_audience(token: &str, audience: &str) -> bool {
     }
 
     unverified_claims::<Claims>(token).is_some_and(|claims| claims.aud == [audience])
-}
-
-/// Returns whether a token's `exp` claim has passed, without verifying the token.
-pub fn has_expired(token: &str, now: Timestamp) -> bool {
-    #[derive(Deserialize)]
-    struct Claims {
-        exp: u64,
-    }
-
-    unverified_claims::<Claims>(token).is_some_and(|claims| claims.exp <= now.seconds())
-}
-
-fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
-    let payload = token.split('.').nth(1)?;
-    let json = URL_SAFE_NO_PAD.decode(payload).ok()?;
-    serde_json::from_slice(&json).ok()
 }
 
 /// Converts the error of a TokenReview to a single, length-limited line with the tokens redacted. A webhook

@@ -20,7 +20,7 @@ mod settings;
 use std::sync::Arc;
 
 use carrack_authority::spiffe::Name;
-use carrack_base::keys::server_keys::ServerKeys;
+use carrack_keys::server_keys::MethodSecrets;
 use carrack_ports::Entropy;
 
 use self::connection::MethodClients;
@@ -39,7 +39,7 @@ use super::{jwt::key_cache::JwksCache, provider_client::ProviderClientFactory};
 
 /// A client for the providers of all `oidc` auth methods.
 pub struct Oidc {
-    keys: Arc<ServerKeys>,
+    keys: MethodSecrets,
     entropy: Arc<dyn Entropy>,
     /// The providers' discovery documents and keys.
     cache: JwksCache,
@@ -47,7 +47,7 @@ pub struct Oidc {
 }
 
 impl Oidc {
-    pub fn new(keys: Arc<ServerKeys>, entropy: Arc<dyn Entropy>, factory: Arc<dyn ProviderClientFactory>) -> Self {
+    pub fn new(keys: MethodSecrets, entropy: Arc<dyn Entropy>, factory: Arc<dyn ProviderClientFactory>) -> Self {
         Self { keys, entropy, cache: JwksCache::new(factory.clone()), clients: MethodClients::new(factory) }
     }
 

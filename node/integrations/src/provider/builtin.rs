@@ -36,12 +36,11 @@ use carrack_authority::{
 use carrack_base::{
     address::Address,
     keys::{
-        sealing::{Recipient, Sealer},
+        recipient::Recipient,
         secret::{KeyFactory, SecretKey},
-        serial::random_serial,
-        server_keys::ServerKeys,
     },
 };
+use carrack_keys::{sealing::Sealer, serial::random_serial, server_keys::ServerKeys};
 use carrack_ports::Entropy;
 use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
@@ -165,7 +164,7 @@ impl BuiltinProvider {
         let texts = seal_to.slots.iter().map(|(_, recipient)| recipient.as_str());
         let texts = texts.chain(recovery_recipients(seal_to.recovery.as_deref()));
         let recipients = texts.map(|text| text.parse::<Recipient>()).collect::<Result<Vec<_>, _>>();
-        let recipients = recipients.map_err(ProviderError::Seal)?;
+        let recipients = recipients.map_err(|error| ProviderError::Seal(error.into()))?;
 
         let ciphertext = self.sealer.seal(bytes, &recipients).map_err(ProviderError::Seal)?;
         let slots = seal_to.slots.clone();

@@ -13,10 +13,8 @@ use carrack_authority::{
     spiffe::TrustDomain,
     x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file, crl::CrlContents},
 };
-use carrack_base::{
-    input_file::{read_text, trim_trailing_blank_lines},
-    keys::serial::random_serial,
-};
+use carrack_base::input_file::{read_text, trim_trailing_blank_lines};
+use carrack_keys::serial::random_serial;
 use carrack_pkcs11::{Hsm, HsmError, HsmKey, HsmTokenConfig};
 use carrack_ports::{Entropy, Workers, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};

@@ -15,12 +15,10 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
-    keys::{
-        aws_lc::AwsLcKeyFactory, sealing::AgeSealer, secret::KeyFactory as _, server_keys::ServerKeys,
-        store::MemoryKeyStore,
-    },
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory as _, store::MemoryKeyStore},
     system::SystemEntropy,
 };
+use carrack_keys::{sealing::AgeSealer, server_keys::ServerKeys};
 use carrack_ports::Entropy as _;
 use rustls::{
     pki_types::{CertificateDer, UnixTime},

@@ -34,10 +34,8 @@ use carrack_authority::{
         template::{anchor_template, cross_cert_template},
     },
 };
-use carrack_base::{
-    keys::serial::random_serial,
-    telemetry::{expiry::WatchedCertificate, labels::CertificateKind},
-};
+use carrack_base::telemetry::{expiry::WatchedCertificate, labels::CertificateKind};
+use carrack_keys::serial::random_serial;
 use carrack_ports::{Entropy, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;

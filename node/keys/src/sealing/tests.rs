@@ -63,12 +63,12 @@ fn an_operators_recipient_is_checked_before_anything_is_sealed_to_it() {
 
     let mistyped = text.replacen("age1", "age1q", 1);
     for bad in ["", "age1", "ssh-ed25519 AAAA", &mistyped, &text[..61]] {
-        assert!(matches!(bad.parse::<Recipient>(), Err(SealError::BadRecipient { .. })), "{bad}");
+        assert!(matches!(bad.parse::<Recipient>(), Err(RecipientError::Invalid(_))), "{bad}");
     }
 
     for secret in [identity.expose_text().to_owned(), identity.expose_text().to_lowercase()] {
         let error = secret.parse::<Recipient>().unwrap_err();
-        assert_eq!(error, SealError::SecretAsRecipient);
+        assert_eq!(error, RecipientError::Secret);
         assert!(!format!("{error} {error:?}").contains(&secret[16..]));
     }
 }
@@ -77,7 +77,7 @@ fn an_operators_recipient_is_checked_before_anything_is_sealed_to_it() {
 fn low_order_recipient_is_rejected() {
     for text in LOW_ORDER_RECIPIENTS {
         assert!(text.parse::<age::x25519::Recipient>().is_ok(), "age itself reads {text}");
-        assert!(matches!(text.parse::<Recipient>(), Err(SealError::BadRecipient { .. })), "{text}");
+        assert!(matches!(text.parse::<Recipient>(), Err(RecipientError::Invalid(_))), "{text}");
     }
 }
 

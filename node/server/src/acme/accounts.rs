@@ -10,16 +10,19 @@ use carrack_authority::{
     },
     time::Timestamp,
 };
-use carrack_base::jwt::flattened::{FlattenedJws, JwsError, parse_key};
+use carrack_base::{
+    identifiers::parse_uuid,
+    jwt::flattened::{FlattenedJws, JwsError, parse_key},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    AcmeResponse, mac_key,
+    AcmeResponse,
     problem::{Problem, ProblemType},
     request::{AccountRequest, AcmeRequest, parse_json},
 };
-use crate::service::{parse_uuid, random_uuid};
+use crate::service::random_uuid;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -137,7 +140,7 @@ fn verify_binding(
         ))
     })?;
 
-    let payload = binding.verify_mac(&*mac_key(request.context, state, credential)?).map_err(|error| match error {
+    let payload = binding.verify_mac(&*request.key.mac_key(state, credential)?).map_err(|error| match error {
         JwsError::Signature => ProblemType::Unauthorized.with("the MAC key does not belong to this key ID; check both"),
         error => invalid(&error),
     })?;

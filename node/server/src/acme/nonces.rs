@@ -11,6 +11,7 @@ use axum::http::Method;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{State, id::NodeId};
 use carrack_base::{jwt::flattened::hmac_sha256, log};
+use carrack_http::forwarding::message::ForwardedRequest;
 use carrack_ports::Entropy;
 use parking_lot::Mutex;
 
@@ -18,7 +19,7 @@ use super::{
     PEER_NONCE_PATH,
     problem::{Problem, ProblemType},
 };
-use crate::{cluster::peer_calls, context::ServerContext, federation::forwarding::ForwardedRequest};
+use crate::{cluster::peer_calls, context::ServerContext};
 
 /// The number of redeemed nonces that are remembered. Every nonce that is older than those is refused.
 const REDEEMED_MAX: usize = 65_536;

@@ -14,6 +14,7 @@ use carrack_authority::{
     time::{Timestamp, format_go_duration},
     x509::leaf_name::LeafName,
 };
+use carrack_base::identifiers::parse_uuid;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -24,10 +25,7 @@ use super::{
     problem::{Problem, ProblemType},
     request::{AccountRequest, AcmeRequest, parse_json},
 };
-use crate::{
-    context::ServerContext,
-    service::{parse_uuid, random_uuid},
-};
+use crate::{context::ServerContext, service::random_uuid};
 
 /// The tolerated difference between a client's clock and cluster time, for `notBefore` and `notAfter`.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);

@@ -67,7 +67,7 @@ impl Problem {
         ProblemType::Malformed.with(detail).status(404)
     }
 
-    pub(super) fn unavailable(detail: impl ToString) -> Self {
+    pub(crate) fn unavailable(detail: impl ToString) -> Self {
         Self { retry_after: Some(RETRY_SOON), ..ProblemType::ServerInternal.with(detail).status(503) }
     }
 

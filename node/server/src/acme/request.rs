@@ -6,7 +6,10 @@ use carrack_authority::{
     Command, State,
     access::acme::{AccountKey, AcmeAccount, AcmeCommand, AcmeCredential},
 };
-use carrack_base::jwt::{flattened::FlattenedJws, printable};
+use carrack_base::{
+    identifiers::parse_uuid,
+    jwt::{flattened::FlattenedJws, printable},
+};
 use carrack_raft::AppliedState;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -15,13 +18,14 @@ use super::{
     AcmeCall, nonces,
     problem::{Problem, ProblemType},
 };
-use crate::{audit::trail::RequestTrail, context::ServerContext, service::parse_uuid};
+use crate::{audit::trail::RequestTrail, context::ServerContext, keys::AcmeKey};
 
 /// How long a request waits for this server to apply an entry that is already committed.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct AcmeRequest<'a> {
     pub(super) context: &'a ServerContext,
+    pub(super) key: &'a AcmeKey,
     pub(super) call: &'a AcmeCall<'a>,
     pub(super) trail: &'a RequestTrail,
     pub(super) deadline: Instant,

@@ -11,8 +11,9 @@ use carrack_authority::{
         verify_server_chain,
     },
 };
-use carrack_base::keys::{secret::KeyFactory, serial::random_serial};
+use carrack_base::keys::secret::KeyFactory;
 use carrack_integrations::provider::{CaProvider, IssuerToSign};
+use carrack_keys::serial::random_serial;
 
 use super::recover::RecoveredServer;
 use crate::reconciler::StepError;
@@ -73,7 +74,7 @@ async fn issue_leaf(
     let datacenter = identity.datacenter.clone();
     let serial = random_serial(server.entropy);
     let to_sign = IssuerToSign { csr, datacenter: datacenter.clone(), server: identity.name.clone(), now, ttl, serial };
-    let issuer = server.builtin.sign_issuer(root, to_sign).await?.der;
+    let issuer = server.keys.for_recovery().sign_issuer(root, to_sign).await?.der;
 
     let root = root.material.certificate.as_bytes();
     let facts = CertificateFacts::read(root)?;

@@ -10,14 +10,15 @@ use carrack_authority::{
     time::Timestamp,
     x509::CertificateAuthority,
 };
-use carrack_base::{data_directory::NodeIdentity, keys::server_keys::ServerKeys};
-use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
+use carrack_base::data_directory::NodeIdentity;
+use carrack_integrations::provider::SealRecipients;
 use carrack_ports::Entropy;
 use carrack_proto::stored::backup::BackupHead;
 
 use super::secrets::RecoveredSecrets;
 use crate::{
     enroll::bootstrap::FirstServer,
+    keys::Keyring,
     leader::{seal::reseal_command, sign::SERVER_CERTIFICATE_TTL},
     reconciler::StepError,
     service::login::auth_methods::is_stranded,
@@ -63,8 +64,7 @@ impl UnlockedBackup {
 pub struct RecoveredServer<'a> {
     pub identity: &'a NodeIdentity,
     pub addresses: &'a Addresses,
-    pub builtin: &'a BuiltinProvider,
-    pub keys: &'a ServerKeys,
+    pub keys: &'a Keyring,
     pub entropy: &'a dyn Entropy,
     pub now: Timestamp,
     /// Whether this is a drill, which signs nothing that a peer would accept.
@@ -74,14 +74,21 @@ pub struct RecoveredServer<'a> {
 impl RecoveredServer<'_> {
     /// Writes this server's keys and returns its state. `later_roots` stay trusted in addition to the backup's roots.
     pub fn recover(&self, backup: &UnlockedBackup, later_roots: Vec<NewRoot>) -> Result<State, StepError> {
-        let Self { identity, addresses, builtin, keys, entropy, now, .. } = *self;
+        let Self { identity, addresses, keys, entropy, now, .. } = *self;
         let cluster = backup.state.cluster().identity().ok_or("the backup has no datacenter")?;
-        let slots = vec![(identity.node, keys.sealing()?.recipient().to_string())];
+        let slots = vec![(identity.node, keys.tls().sealing_recipient()?.to_string())];
         let seal_to = SealRecipients { slots, recovery: cluster.recovery.clone() };
 
-        let mut server_root = builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
+        let mut server_root = keys.server_ca().generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
         let certificate = if self.is_drill { None } else { self.sign_succession(backup, &mut server_root)? };
-        let server = FirstServer { identity, addresses, supports: FeatureLevel::SUPPORTED, builtin, keys, entropy };
+        let server = FirstServer {
+            identity,
+            addresses,
+            supports: FeatureLevel::SUPPORTED,
+            server_ca: &keys.server_ca(),
+            keys: &keys.tls(),
+            entropy,
+        };
         let member = server.member(cluster, &server_root, now, SERVER_CERTIFICATE_TTL)?;
 
         let (_, index) = first_node_and_index(&backup.state, now);
@@ -112,14 +119,21 @@ impl RecoveredServer<'_> {
         let former = former.and_then(|root| Some((root, backup.root_key(root)?)));
 
         for (root, key) in succession.into_iter().chain(former).filter(|(root, _)| root.not_after > self.now) {
-            let authority =
-                CertificateAuthority::new(root.certificate.clone(), self.builtin.signer_from_pem(root, key)?)?;
-            server_root.chain.push(self.builtin.cross_sign_server_root(&authority, server_root, cluster, self.now)?);
+            let authority = CertificateAuthority::new(
+                root.certificate.clone(),
+                self.keys.for_recovery().signer_from_pem(root, key)?,
+            )?;
+            server_root.chain.push(self.keys.for_recovery().cross_sign_server_root(
+                &authority,
+                server_root,
+                cluster,
+                self.now,
+            )?);
         }
 
         let Some((root, key)) = succession else { return Ok(None) };
         let message = GenerationCertificate::message(cluster, first_node);
-        let signature = self.builtin.signer_from_pem(root, key)?.sign(&message)?;
+        let signature = self.keys.for_recovery().signer_from_pem(root, key)?.sign(&message)?;
         Ok(Some(GenerationCertificate { first_node, signature }))
     }
 
@@ -133,14 +147,15 @@ impl RecoveredServer<'_> {
         let mut commands = Vec::new();
         for record in sealed_records(state) {
             if let Some((_, secret)) = secrets.keys.iter().find(|(saved, _)| saved.key() == record.key()) {
-                commands.push(reseal_command(record, self.builtin.seal_bytes(secret, seal_to)?));
+                commands.push(reseal_command(record, self.keys.for_recovery().seal_bytes(secret, seal_to)?));
             }
         }
 
         for (secret, plaintext) in &secrets.method_secrets {
             // A secret that cannot be recovered or rewritten stays as it is, and `status` reports it.
             let Some(plaintext) = plaintext.as_ref().filter(|_| !is_stranded(&secret.method, state)) else { continue };
-            let sealed = self.keys.seal_text(plaintext, state.cluster().reviewer_token_recipients())?;
+            let sealed =
+                self.keys.method_secrets().seal_text(plaintext, state.cluster().reviewer_token_recipients())?;
             let method = Box::new(secret.method_with(sealed)?);
             commands.push(Command::PutAuthMethod { expected: method.modified, method });
         }

@@ -13,7 +13,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_base::keys::sealed_text::SealedText;
+use carrack_keys::sealed_text::SealedText;
 
 use crate::service::login::method_secret::MethodSecret;
 

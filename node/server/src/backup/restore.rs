@@ -9,7 +9,7 @@ use carrack_authority::{
     plan::restore::{self, RestorePlan},
     recovery::restore::{RestoreChange, RestoreChunk},
 };
-use carrack_base::keys::server_keys::{ServerKeys, ServerKeysError};
+use carrack_keys::server_keys::{MethodSecrets, ServerKeysError};
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::stored::{backup::BackupHead, encoded_length};
 use uuid::Uuid;
@@ -40,7 +40,7 @@ pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), Back
 }
 
 /// Plans the restore of `backup` into `current`.
-pub fn plan(current: &State, backup: &State, keys: &ServerKeys) -> RestorePlan {
+pub fn plan(current: &State, backup: &State, keys: &MethodSecrets) -> RestorePlan {
     restore::plan(current, backup, &|saved| Ok(with_usable_secret(saved, current, keys)?))
 }
 
@@ -59,7 +59,11 @@ enum MethodSecretError {
 }
 
 /// Returns an auth method from a backup, with a secret that the current servers can decrypt.
-fn with_usable_secret(saved: &AuthMethod, current: &State, keys: &ServerKeys) -> Result<AuthMethod, MethodSecretError> {
+fn with_usable_secret(
+    saved: &AuthMethod,
+    current: &State,
+    keys: &MethodSecrets,
+) -> Result<AuthMethod, MethodSecretError> {
     let Some(secret) = MethodSecret::from_method(saved) else { return Ok(saved.clone()) };
     let existing = current.access().logins().method(&saved.name).and_then(|method| MethodSecret::from_method(method));
 

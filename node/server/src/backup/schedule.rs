@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     context::ServerContext,
+    keys::BackupSigner,
     reconciler::{Step, StepError, Task, TaskScope},
 };
 
@@ -99,6 +100,7 @@ fn next_backup(existing: &[BackupFile], is_outdated: bool, interval: Duration, n
 /// The task that saves this server's scheduled backups.
 pub struct BackupTask {
     context: Arc<ServerContext>,
+    signer: BackupSigner,
     directory: BackupDirectory,
     settings: BackupSettings,
     /// The backup that was last saved or read, with its recovery data.
@@ -109,9 +111,16 @@ pub struct BackupTask {
 
 impl BackupTask {
     /// Returns the task, or `None` if no backup directory is configured.
-    pub fn new(context: Arc<ServerContext>, settings: BackupSettings) -> Option<Self> {
+    pub fn new(context: Arc<ServerContext>, signer: BackupSigner, settings: BackupSettings) -> Option<Self> {
         let directory = BackupDirectory::new(settings.directory.clone()?, &context.identity);
-        Some(Self { context, directory, settings, known_backup: Mutex::default(), next_check: Mutex::default() })
+        Some(Self {
+            context,
+            signer,
+            directory,
+            settings,
+            known_backup: Mutex::default(),
+            next_check: Mutex::default(),
+        })
     }
 
     /// Saves a backup if one is due, and records the result for `status`. Returns the time of the next check.
@@ -167,7 +176,7 @@ impl BackupTask {
     }
 
     async fn save_file(&self, state: State, kind: BackupKind) -> Result<BackupFile, BackupError> {
-        let archive = save(&self.context, state).await?;
+        let archive = save(&self.context, &self.signer, state).await?;
 
         let file = BackupFile { taken_at: self.now(), kind };
         let directory = self.directory.clone();

@@ -7,38 +7,12 @@ use carrack_authority::{
     roots::root::SealedKey,
     x509::CertificateFacts,
 };
-use carrack_base::keys::{
-    sealing::{Sealer, SealingIdentity},
-    secret::KeyFactory,
-    server_keys::ServerKeys,
-};
-use carrack_integrations::provider::BuiltinProvider;
+use carrack_base::keys::secret::KeyFactory;
+use carrack_keys::sealing::{Sealer, SealingIdentity};
 use zeroize::Zeroizing;
 
 use super::{error::BackupError, file::Backup};
 use crate::service::login::method_secret::MethodSecret;
-
-/// Decrypts every sealed secret in `state` with this server's key.
-pub(super) fn unseal_on_server(
-    state: &State,
-    builtin: &BuiltinProvider,
-    keys: &ServerKeys,
-) -> Result<Vec<Zeroizing<Vec<u8>>>, BackupError> {
-    let mut secrets = Vec::new();
-    for record in sealed_records(state) {
-        let secret = record.key().map(|sealed| builtin.unseal_bytes(sealed)).transpose();
-        secrets.extend(secret.map_err(|error| BackupError::Save(error.into()))?);
-    }
-
-    for secret in MethodSecret::all(state) {
-        // One unusable secret must not prevent backups of the CA. The error is logged, and
-        // `snapshot inspect --recovery-key` reports the secret as unrecoverable.
-        if let Some(plaintext) = secret.unseal(keys) {
-            secrets.push(Zeroizing::new(plaintext.as_bytes().to_vec()));
-        }
-    }
-    Ok(secrets)
-}
 
 /// The secrets in a backup that an operator's recovery key decrypts.
 pub struct RecoveredSecrets {

@@ -12,14 +12,9 @@ use carrack_authority::{
     roots::root::Ca,
     x509::{CertificateFacts, HostNames, RequestedName, build_csr},
 };
-use carrack_base::{
-    keys::{
-        secret::SecretKey,
-        server_keys::{ServerKeys, ServerKeysError},
-    },
-    log,
-};
+use carrack_base::{keys::secret::SecretKey, log};
 use carrack_integrations::provider::builtin::server_alt_names;
+use carrack_keys::server_keys::{ServerKeysError, TlsKey};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
@@ -44,7 +39,7 @@ pub struct MemberRecordTask {
     /// release signs other names than this server expects, so the request is repeated only after an upgrade.
     pub renamed_at: Mutex<Option<FeatureLevel>>,
     pub replica: Replica,
-    pub keys: Arc<ServerKeys>,
+    pub keys: TlsKey,
     pub transport: Arc<Transport>,
 }
 
@@ -158,7 +153,7 @@ impl MemberRecordTask {
 
 /// Returns the CSR of a joining server. If an earlier attempt got a response but did not finish, the pending key is
 /// already the active one. The join token is bound to that key, so the retry must use it too.
-pub(crate) fn joining_request(keys: &ServerKeys) -> Result<Der, StepError> {
+pub(crate) fn joining_request(keys: &TlsKey) -> Result<Der, StepError> {
     let key = match keys.server()? {
         Some(credential) => credential.key,
         None => keys.pending_server_key(SERVER_KEY_KIND)?,
@@ -166,7 +161,7 @@ pub(crate) fn joining_request(keys: &ServerKeys) -> Result<Der, StepError> {
     request_for(keys, &key, &HostNames::default()).map(|(csr, _)| csr)
 }
 
-fn request_for(keys: &ServerKeys, key: &SecretKey, names: &HostNames) -> Result<(Der, Digest), StepError> {
+fn request_for(keys: &TlsKey, key: &SecretKey, names: &HostNames) -> Result<(Der, Digest), StepError> {
     let signer = keys.signer(key)?;
     Ok((build_csr(&*signer, &RequestedName::NamedServer(names))?, signer.public_key().digest()))
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::cluster::member::Member;
 use carrack_base::grpc_client::failure_reason;
+use carrack_http::forwarding::message::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire};
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     agent::CallResponse,
@@ -16,11 +17,7 @@ use carrack_proto::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{
-    context::ServerContext,
-    federation::forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
-    status::reports::exchange::channel_to,
-};
+use crate::{context::ServerContext, status::reports::exchange::channel_to};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -21,14 +21,22 @@ pub struct PeerDialer {
     pub peers: Arc<Peers>,
 }
 
+impl PeerDialer {
+    fn dial_address(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
+        let dialer = self.dialer.clone();
+        let address = address.to_owned();
+        Box::pin(async move { Ok(Box::new(dialer.connect(node, &address).await?) as BoxedStream) })
+    }
+}
+
 impl Dialer for PeerDialer {
     fn dial(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
         let peers = self.peers.clone();
         let recorded =
-            self.dialer.dial(node, address).inspect(move |result| peers.record_dial_result(node, result)).boxed();
+            self.dial_address(node, address).inspect(move |result| peers.record_dial_result(node, result)).boxed();
 
         let learned = self.peers.learned_addresses(node).into_iter().filter(|addresses| addresses.raft != address);
-        let learned: Vec<_> = learned.map(|addresses| self.dialer.dial(node, &addresses.raft)).collect();
+        let learned: Vec<_> = learned.map(|addresses| self.dial_address(node, &addresses.raft)).collect();
         if learned.is_empty() {
             return recorded;
         }

@@ -1,25 +1,8 @@
-//! Connects the `raft` crate to TLS: provides its dialer, and identifies the server that sent each request.
+//! Identifies the server that sent a request to the Raft port.
 
-use std::io;
-
-use carrack_authority::id::NodeId;
-use carrack_ports::BoxedStream;
-use carrack_raft::{PeerServer, ports::Dialer};
-use futures::future::BoxFuture;
+use carrack_base::tls::peer::PeerIdentity;
+use carrack_raft::PeerServer;
 use tonic::{Request, Status};
-
-use super::{dialer::ServerDialer, peer::PeerIdentity};
-
-impl Dialer for ServerDialer {
-    fn dial(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
-        let dialer = self.clone();
-        let address = address.to_owned();
-        Box::pin(async move {
-            let stream = dialer.connect(node, &address).await?;
-            Ok(Box::new(stream) as BoxedStream)
-        })
-    }
-}
 
 /// A gRPC interceptor for the Raft port. It adds the sender's node ID, taken from its certificate, to the request's
 /// extensions.
@@ -39,8 +22,10 @@ pub fn attach_peer_server(mut request: Request<()>) -> Result<Request<()>, Statu
 mod tests {
     use std::sync::Arc;
 
+    use carrack_authority::{id::NodeId, spiffe::Name, x509::ServerId};
+    use uuid::Uuid;
+
     use super::*;
-    use crate::tls::testing::ServerCa;
 
     #[test]
     fn a_request_carries_the_node_id_of_its_peers_certificate_or_is_refused() {
@@ -51,7 +36,8 @@ mod tests {
         assert_eq!(attach_peer_server(request).unwrap_err().code(), tonic::Code::Unauthenticated);
 
         let mut request = Request::new(());
-        let server = Some(Arc::new(ServerCa::new(1, "dc1").id(3)));
+        let datacenter = Name::parse("datacenter", "dc1").unwrap();
+        let server = Some(Arc::new(ServerId { cluster: Uuid::nil(), datacenter, node: NodeId(3) }));
         request.extensions_mut().insert(PeerIdentity { server, ..PeerIdentity::unauthenticated(address) });
         let intercepted = attach_peer_server(request).unwrap();
         assert_eq!(intercepted.extensions().get(), Some(&PeerServer { node: NodeId(3) }));

@@ -9,7 +9,6 @@ use std::{
 use carrack_authority::{State, cluster::member::Member, id::Digest, key::Der, x509::pem};
 use carrack_base::{
     data_directory::{DataDirectory, NodeIdentity},
-    keys::server_keys::ServerCredential,
     log,
     network::Network,
     telemetry::metrics::Metrics,
@@ -17,7 +16,7 @@ use carrack_base::{
         any_server::AnyServerDialer,
         clock::TlsClock,
         dialer::ServerDialer,
-        identity::ServerIdentity,
+        identity::{ServerCredential, ServerIdentity},
         tap::TapFactory,
         trust::{ServerTrust, TrustedServers},
         wan_dialer::WanDialer,

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use super::commit;
 use crate::{
     context::ServerContext,
+    keys::RootKeys,
     reconciler::{ItemFailures, Step, StepError, Task, TaskScope},
 };
 
@@ -28,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct RootCrlTask {
     context: Arc<ServerContext>,
+    keys: RootKeys,
     /// The signed CRLs that are not published yet, by root. A new leader signs them again.
     unpublished: Mutex<BTreeMap<KeyId, Arc<CrlRecord>>>,
 }
@@ -74,8 +76,8 @@ impl Task for RootCrlTask {
 }
 
 impl RootCrlTask {
-    pub(super) fn new(context: Arc<ServerContext>) -> Self {
-        Self { context, unpublished: Mutex::default() }
+    pub(super) fn new(context: Arc<ServerContext>, keys: RootKeys) -> Self {
+        Self { context, keys, unpublished: Mutex::default() }
     }
 
     /// Discards the CRLs that are published or superseded, and those that were signed while the clocks were ahead.
@@ -106,7 +108,7 @@ impl RootCrlTask {
 
         let Some(contents) = next_root_crl(state, root, self.context.now())? else { return Ok(None) };
         let serials: Vec<_> = contents.entries.keys().copied().collect();
-        let der = self.context.providers.for_root(state, root)?.sign_crl(root, contents).await?;
+        let der = self.keys.providers().for_root(state, root)?.sign_crl(root, contents).await?;
         let record = Arc::new(CrlRecord::verify(&root.material, None, der)?);
 
         // Publishing either kind of CRL would immediately require another one.

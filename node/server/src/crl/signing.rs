@@ -12,7 +12,7 @@ use carrack_authority::{
     revocation::crl::{CrlCommand, CrlRecord},
     x509::{CertificateFacts, crl::CrlContents},
 };
-use carrack_base::keys::server_keys::ServerKeys;
+use carrack_keys::server_keys::IssuerKeys;
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::{Instant, sleep};
@@ -30,7 +30,7 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct IssuerCrlTask {
     pub(super) context: Arc<ServerContext>,
-    pub(super) keys: Arc<ServerKeys>,
+    pub(super) keys: IssuerKeys,
 }
 
 impl Task for IssuerCrlTask {

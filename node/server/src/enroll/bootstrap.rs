@@ -19,18 +19,16 @@ use carrack_authority::{
     time::Timestamp,
     x509::VerifiedServerCsr,
 };
-use carrack_base::{
-    data_directory::NodeIdentity,
-    keys::{serial::random_serial, server_keys::ServerKeys},
-    log,
-};
-use carrack_integrations::provider::{BuiltinProvider, SealRecipients, builtin::ServerToSign};
+use carrack_base::{data_directory::NodeIdentity, log};
+use carrack_integrations::provider::{SealRecipients, builtin::ServerToSign};
+use carrack_keys::{serial::random_serial, server_keys::TlsKey};
 use carrack_ports::Entropy;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::{
     cluster::{member_record::SERVER_KEY_KIND, transport::chain_pem},
+    keys::ServerCaKey,
     reconciler::{Step, StepError, Task, TaskScope, propose},
 };
 
@@ -56,8 +54,8 @@ pub struct BootstrapTask {
     pub identity: NodeIdentity,
     pub settings: Option<BootstrapSettings>,
     pub replica: Replica,
-    pub builtin: Arc<BuiltinProvider>,
-    pub keys: Arc<ServerKeys>,
+    pub server_ca: ServerCaKey,
+    pub keys: TlsKey,
     pub entropy: Arc<dyn Entropy>,
 }
 
@@ -106,15 +104,16 @@ impl BootstrapTask {
         )?;
 
         let now = self.replica.cluster_time();
-        let slots = vec![(identity.node, self.keys.sealing()?.recipient().to_string())];
+        let slots = vec![(identity.node, self.keys.sealing_recipient()?.to_string())];
         let seal_to = SealRecipients { slots, recovery: settings.recovery.clone() };
-        let server_root = self.builtin.generate_server_root(&identity.cluster, &identity.datacenter, now, &seal_to)?;
+        let server_root =
+            self.server_ca.generate_server_root(&identity.cluster, &identity.datacenter, now, &seal_to)?;
 
         let server = FirstServer {
             identity,
             addresses: &settings.addresses,
             supports: self.replica.supported_level(),
-            builtin: &self.builtin,
+            server_ca: &self.server_ca,
             keys: &self.keys,
             entropy: &*self.entropy,
         };
@@ -139,8 +138,8 @@ pub(crate) struct FirstServer<'a> {
     pub identity: &'a NodeIdentity,
     pub addresses: &'a Addresses,
     pub supports: FeatureLevel,
-    pub builtin: &'a BuiltinProvider,
-    pub keys: &'a ServerKeys,
+    pub server_ca: &'a ServerCaKey,
+    pub keys: &'a TlsKey,
     pub entropy: &'a dyn Entropy,
 }
 
@@ -158,7 +157,7 @@ impl FirstServer<'_> {
             name: self.identity.name.clone(),
             store: self.identity.store,
             addresses: self.addresses.clone(),
-            sealing_recipient: self.keys.sealing()?.recipient().to_string(),
+            sealing_recipient: self.keys.sealing_recipient()?.to_string(),
             supports: self.supports,
             certificate: None,
             former_key: None,
@@ -175,7 +174,7 @@ impl FirstServer<'_> {
         let public_key = csr.public_key().digest();
         let serial = random_serial(self.entropy);
         let signed =
-            self.builtin.sign_server(&root, &ServerToSign { csr, cluster, member: &member, now, ttl, serial })?;
+            self.server_ca.sign_server(&root, &ServerToSign { csr, cluster, member: &member, now, ttl, serial })?;
 
         let chain = [&server_root.chain[..], std::slice::from_ref(&server_root.certificate)].concat();
         self.keys.activate_server(&chain_pem(&signed.der, &chain))?;

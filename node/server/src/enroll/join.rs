@@ -14,9 +14,9 @@ use carrack_authority::{
     spiffe::{Name, SpiffeError},
 };
 use carrack_base::{
-    data_directory::NodeIdentity, grpc_client::call_with_timeout, keys::server_keys::ServerKeys, network::Network,
-    tls::clock::TlsClock,
+    data_directory::NodeIdentity, grpc_client::call_with_timeout, network::Network, tls::clock::TlsClock,
 };
+use carrack_keys::server_keys::TlsKey;
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
 use uuid::Uuid;
 
@@ -101,7 +101,7 @@ pub struct JoiningServer {
 pub async fn join(
     token: &JoinTokenText,
     joiner: &JoiningServer,
-    keys: &ServerKeys,
+    keys: &TlsKey,
     network: &Arc<dyn Network>,
     clock: &TlsClock,
 ) -> Result<NodeIdentity, JoinError> {
@@ -120,9 +120,9 @@ pub async fn join(
 
 impl JoiningServer {
     /// Returns the join request, without a secret.
-    pub fn request(&self, name: &Name, keys: &ServerKeys) -> Result<JoinRequest, JoinError> {
+    pub fn request(&self, name: &Name, keys: &TlsKey) -> Result<JoinRequest, JoinError> {
         let csr = joining_request(keys).map_err(JoinError::OwnKeys)?;
-        let sealing = keys.sealing().map_err(|error| JoinError::OwnKeys(error.into()))?;
+        let recipient = keys.sealing_recipient().map_err(|error| JoinError::OwnKeys(error.into()))?;
 
         Ok(JoinRequest {
             secret: Default::default(),
@@ -130,7 +130,7 @@ impl JoiningServer {
             store_id: self.store.0.to_vec().into(),
             raft_address: self.addresses.raft.clone(),
             grpc_address: self.addresses.grpc.clone(),
-            sealing_recipient: sealing.recipient().to_string(),
+            sealing_recipient: recipient.to_string(),
             feature_level: self.supports.0,
             csr: csr.as_bytes().to_vec().into(),
             wan_address: self.addresses.wan.clone(),
@@ -142,7 +142,7 @@ impl JoiningServer {
         &self,
         (datacenter, name): (&Name, &Name),
         address: &str,
-        keys: &ServerKeys,
+        keys: &TlsKey,
         response: &JoinResponse,
     ) -> Result<NodeIdentity, JoinError> {
         let invalid = |what| JoinError::InvalidResponse { address: address.to_owned(), what };

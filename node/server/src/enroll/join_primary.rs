@@ -14,10 +14,9 @@ use carrack_authority::{
     roots::root::Ca,
     spiffe::{Name, TrustDomain},
 };
-use carrack_base::{
-    grpc_client::call_with_timeout, keys::server_keys::ServerKeys, log, network::Network, tls::clock::TlsClock,
-};
+use carrack_base::{grpc_client::call_with_timeout, log, network::Network, tls::clock::TlsClock};
 use carrack_federation::takeover::reattachment::Welcome;
+use carrack_keys::server_keys::FederationTokenStore;
 use carrack_proto::{
     convert::wan::{der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, WelcomeRequest, WelcomeResponse, federation_client::FederationClient},
@@ -199,7 +198,7 @@ impl PrimaryContact {
 /// The task that joins this datacenter to the primary after bootstrap. The first server keeps the federation token
 /// until the join succeeds.
 pub struct JoinPrimaryTask {
-    pub keys: Arc<ServerKeys>,
+    pub keys: FederationTokenStore,
     pub network: Arc<dyn Network>,
     pub clock: TlsClock,
     pub replica: Replica,

@@ -30,6 +30,7 @@ use futures::future::{BoxFuture, FutureExt};
 use crate::{
     context::ServerContext,
     federation::FederationContext,
+    keys::RootKeys,
     reconciler::{Step, StepError, Task, TaskScope, propose},
     service::switchover::target::check_active_root,
 };
@@ -125,7 +126,10 @@ async fn reattach(context: &ServerContext, id: &SwitchoverId, target: &Datacente
 }
 
 /// The leader task that ends a switchover after the fencing, in the old primary and in the target.
-pub struct SwitchoverTask(pub Arc<ServerContext>);
+pub struct SwitchoverTask {
+    pub context: Arc<ServerContext>,
+    pub keys: RootKeys,
+}
 
 impl SwitchoverTask {
     /// Reattaches this fenced primary once the target has confirmed, or resumes once it has declined.
@@ -133,9 +137,9 @@ impl SwitchoverTask {
         let target = state.federation().datacenter(&id.to).ok_or("the target is not a member")?;
 
         // Reattaching deletes this datacenter's copy of the root key.
-        let report = fetch_report(&self.0.federation, target).await?;
+        let report = fetch_report(&self.context.federation, target).await?;
         if report.in_phase(SwitchoverPhase::Confirmed) == Some(id) {
-            reattach(&self.0, id, target).await?;
+            reattach(&self.context, id, target).await?;
             return Ok(Step::Acted);
         }
 
@@ -145,12 +149,12 @@ impl SwitchoverTask {
             return Ok(Step::Idle(POLL_INTERVAL));
         }
 
-        let role = query_role(&*self.0.federation.forwarder, target).await.and_then(|role| role.report);
+        let role = query_role(&*self.context.federation.forwarder, target).await.and_then(|role| role.report);
         if role.is_none_or(|role| role.declined.as_ref() != Some(id)) {
             return Ok(Step::Idle(POLL_INTERVAL));
         }
 
-        propose(&self.0.replica, RecoveryCommand::CancelSwitchover(id.clone()).into()).await?;
+        propose(&self.context.replica, RecoveryCommand::CancelSwitchover(id.clone()).into()).await?;
         log::warn!(target = %id.to, "the target has declined the switchover; this datacenter is the primary again");
         Ok(Step::Acted)
     }
@@ -162,13 +166,13 @@ impl SwitchoverTask {
             return Ok(Step::Idle(RECHECK_INTERVAL));
         }
 
-        let remaining = switchover.since.plus(CONFIRMATION_DELAY).since(self.0.now());
+        let remaining = switchover.since.plus(CONFIRMATION_DELAY).since(self.context.now());
         if !remaining.is_zero() {
             return Ok(Step::Idle(remaining));
         }
 
-        check_active_root(&self.0, state).await?;
-        propose(&self.0.replica, SwitchoverCommand::Confirm(switchover.id.clone()).into()).await?;
+        check_active_root(&self.context, &self.keys, state).await?;
+        propose(&self.context.replica, SwitchoverCommand::Confirm(switchover.id.clone()).into()).await?;
         Ok(Step::Acted)
     }
 }

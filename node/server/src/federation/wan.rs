@@ -24,7 +24,6 @@ use carrack_authority::{
 };
 use carrack_base::{
     grpc_client::{call_with_timeout, connect, failure_reason},
-    keys::serial::random_serial,
     log,
     tls::{error::TlsFailure, wan_dialer::WanDialer},
 };
@@ -33,7 +32,9 @@ use carrack_federation::{
     WanError,
     ports::{IssuerSigningRequest, IssuerToSign, PortError},
 };
+use carrack_http::forwarding::message::WAN_MESSAGE_BYTES_MAX;
 use carrack_integrations::provider;
+use carrack_keys::serial::random_serial;
 use carrack_ports::{Entropy, Workers, error_chain::format_chain};
 use carrack_proto::{
     convert::wan::{
@@ -64,9 +65,6 @@ use self::{
 };
 use crate::cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery};
 
-/// The maximum size of a message between datacenters. A message holds a batch of table records, or a forwarded request
-/// with its body.
-pub const WAN_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The HTTP/2 keep-alive interval and timeout of WAN connections. A half-open connection blocks clients for at most the
 /// sum of the two.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);

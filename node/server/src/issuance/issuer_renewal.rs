@@ -25,7 +25,8 @@ use carrack_authority::{
         served_chain::ParentCertificates,
     },
 };
-use carrack_base::{keys::server_keys::ServerKeys, log};
+use carrack_base::log;
+use carrack_keys::server_keys::IssuerKeys;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;
@@ -174,7 +175,7 @@ fn choose_root(
 pub struct OwnIssuerTask {
     node: NodeId,
     replica: Replica,
-    keys: Arc<ServerKeys>,
+    keys: IssuerKeys,
     issuance_service: Arc<IssuanceService>,
     requested: RequestedIssuers,
     not_yet_valid: NotYetValidBackoff,
@@ -200,7 +201,7 @@ impl Task for OwnIssuerTask {
 }
 
 impl OwnIssuerTask {
-    pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, issuance_service: Arc<IssuanceService>) -> Self {
+    pub fn new(node: NodeId, replica: Replica, keys: IssuerKeys, issuance_service: Arc<IssuanceService>) -> Self {
         Self {
             node,
             replica,

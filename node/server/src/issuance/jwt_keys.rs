@@ -13,8 +13,9 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_base::{keys::server_keys::ServerKeys, log};
+use carrack_base::log;
 use carrack_federation::PrimaryPort;
+use carrack_keys::server_keys::JwtSigningKeys;
 use carrack_raft::Replica;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -50,7 +51,7 @@ pub struct JwtKeys {
     node: NodeId,
     kind: KeyKind,
     replica: Replica,
-    keys: Arc<ServerKeys>,
+    keys: JwtSigningKeys,
     primary: Arc<dyn PrimaryPort>,
     /// Held while a key is being published.
     publishing: tokio::sync::Mutex<()>,
@@ -62,7 +63,7 @@ impl JwtKeys {
         (datacenter, node): (Name, NodeId),
         kind: KeyKind,
         replica: Replica,
-        keys: Arc<ServerKeys>,
+        keys: JwtSigningKeys,
         primary: Arc<dyn PrimaryPort>,
     ) -> Self {
         let publishing = tokio::sync::Mutex::default();
@@ -76,7 +77,7 @@ impl JwtKeys {
     }
 
     /// Returns the signer to use now. If there is none yet, waits a few seconds for one.
-    pub async fn signer(&self) -> Result<Arc<dyn Signer>, JwtSignerError> {
+    pub(super) async fn signer(&self) -> Result<Arc<dyn Signer>, JwtSignerError> {
         let deadline = Instant::now() + PUBLISH_TIMEOUT;
         if let Some(signer) = self.current() {
             return Ok(signer);

@@ -17,7 +17,10 @@ use carrack_authority::{
     time::Timestamp,
     x509::request::{RequestedName, build_csr},
 };
-use carrack_base::{keys::server_keys::ServerCredential, log, tls::identity::ServerIdentity};
+use carrack_base::{
+    log,
+    tls::identity::{ServerCredential, ServerIdentity},
+};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 use parking_lot::Mutex;

@@ -17,7 +17,6 @@ use std::{
     time::Duration,
 };
 
-use crate::cluster::rollback::PendingRollback;
 use arc_swap::ArcSwapOption;
 use carrack_agent::issue_error::{HALT_UNKNOWN, ISSUE_TIMEOUT, IssueError, NO_ROOM};
 use carrack_authority::{
@@ -39,13 +38,13 @@ use carrack_authority::{
 };
 use carrack_base::{
     config::{UNLIMITED, duration},
-    keys::{
-        pool::{PoolError, SigningPool},
-        secret::SecretKey,
-        serial::random_serial,
-    },
+    keys::secret::SecretKey,
     limits::RateLimiter,
     telemetry::{labels::IssuanceOutcome, metrics::Metrics},
+};
+use carrack_keys::{
+    pool::{PoolError, SigningPool},
+    serial::random_serial,
 };
 use carrack_ports::Entropy;
 use carrack_raft::{AppliedState, ProposeError, Replica};
@@ -57,7 +56,11 @@ use tokio::{
 pub use self::signing::LeafSubject;
 use self::signing::{SignedLeaf, sign_leaf};
 use super::renewal_loops::RenewalLimit;
-use crate::{cluster::clock_problems, reconciler::StepError, service::login::node_pods::served_pod};
+use crate::{
+    cluster::{clock_problems, rollback::PendingRollback},
+    reconciler::StepError,
+    service::login::node_pods::served_pod,
+};
 
 /// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
 /// number of records that the log commits per second on two cores, and bounds memory use during a spike.

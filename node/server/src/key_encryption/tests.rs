@@ -9,7 +9,7 @@ use carrack_authority::{
     id::{KeyId, NodeId, StoreId},
     spiffe::Name,
 };
-use carrack_base::data_directory::{DirectoryState, LocalDirectory, NodeIdentity};
+use carrack_base::data_directory::{DirectoryState, LocalDirectory, NodeIdentity, StorageBackend};
 use carrack_proto::stored::{self, Kind, Schema};
 use tempfile::TempDir;
 use zeroize::Zeroizing;
@@ -73,8 +73,9 @@ impl Host {
         }
 
         let root = directory.path().join("data");
-        let data = Arc::new(DataDirectory::new(&root, Arc::new(LocalDirectory::open(&root).unwrap())));
-        let files = Arc::new(FailingStore { inner: data.keys().unwrap(), countdown: (-1).into() });
+        let storage = Arc::new(LocalDirectory::open(&root).unwrap());
+        let data = Arc::new(DataDirectory::new(&root, storage.clone()));
+        let files = Arc::new(FailingStore { inner: storage.keys().unwrap(), countdown: (-1).into() });
         Self { directory, data, files }
     }
 

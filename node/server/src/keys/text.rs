@@ -8,7 +8,7 @@ use std::sync::Arc;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::id::KeyId;
-use carrack_integrations::provider::ProviderError;
+use carrack_integrations::provider::{BuiltinProvider, ProviderError};
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
@@ -91,14 +91,14 @@ impl TextKey {
 
 /// Derives the key of one purpose on first use, and again when the server CA has a new root.
 pub struct TextKeyCache {
+    builtin: Arc<BuiltinProvider>,
     purpose: KeyPurpose,
     cached: Mutex<Option<(KeyId, Arc<TextKey>)>>,
 }
 
 impl TextKeyCache {
-    /// Creates an empty cache.
-    pub fn new(purpose: KeyPurpose) -> Self {
-        Self { purpose, cached: Mutex::default() }
+    pub(super) fn new(builtin: Arc<BuiltinProvider>, purpose: KeyPurpose) -> Self {
+        Self { builtin, purpose, cached: Mutex::default() }
     }
 
     /// Returns the key that belongs to the active root of the server CA.
@@ -111,7 +111,7 @@ impl TextKeyCache {
             return Ok(key.clone());
         }
 
-        let secret = context.builtin_provider.derive_secret(root, self.purpose.derivation_label())?;
+        let secret = self.builtin.derive_secret(root, self.purpose.derivation_label())?;
         let key = Arc::new(TextKey::new(&secret)?);
         *cached = Some((root.material.id, key.clone()));
         Ok(key)

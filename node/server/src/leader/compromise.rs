@@ -14,12 +14,14 @@ use carrack_authority::{
     },
 };
 use carrack_base::log;
-use carrack_integrations::provider::BuiltinProvider;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use super::server_ca::replacement;
-use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
+use crate::{
+    keys::ServerCaKey,
+    reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose},
+};
 
 /// Interval between checks while a step is blocked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The leader task that responds to compromised servers.
 pub struct CompromiseTask {
     pub replica: Replica,
-    pub builtin: Arc<BuiltinProvider>,
+    pub server_ca: ServerCaKey,
 }
 
 impl Task for CompromiseTask {
@@ -93,7 +95,7 @@ impl CompromiseTask {
         let command = match (step, server) {
             (CompromiseStep::RevokeIssuer(issuer), _) => Command::RevokeIssuer { issuer, reason, is_forced: true },
             (CompromiseStep::Remove(node), _) => Command::RequestRemoval { node },
-            (CompromiseStep::ReplaceServerRoot, _) => replacement(&self.builtin, state, self.replica.cluster_time())?,
+            (CompromiseStep::ReplaceServerRoot, _) => replacement(&self.server_ca, state, self.replica.cluster_time())?,
             (CompromiseStep::DiscardRequest(key), _) => {
                 log::warn!(%key, "discarding the pending CSR for a new root, because a compromised server could \
                     decrypt its private key");

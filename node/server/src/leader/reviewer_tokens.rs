@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use carrack_authority::{Command, State, WatchKey, access::login::AuthMethod, plan::renew::RECHECK_INTERVAL};
-use carrack_base::keys::server_keys::ServerKeys;
 use carrack_integrations::auth::kubernetes::{KUBERNETES, settings::Settings};
+use carrack_keys::server_keys::MethodSecrets;
 use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
@@ -21,7 +21,7 @@ pub const NAME: &str = "maintain Kubernetes token reviewer JWTs";
 /// The leader task that keeps every auth method's secret sealed to exactly the current servers and recovery recipients.
 pub struct ReviewerTokensTask {
     pub replica: Replica,
-    pub keys: Arc<ServerKeys>,
+    pub keys: MethodSecrets,
 }
 
 impl Task for ReviewerTokensTask {

@@ -14,8 +14,9 @@ use carrack_authority::{
     },
     roots::{root::Ca, rotation::RotationRequest},
 };
-use carrack_base::{keys::serial::random_serial, log};
+use carrack_base::log;
 use carrack_integrations::provider::{CrossCertToSign, Providers, RootRequest};
+use carrack_keys::serial::random_serial;
 use carrack_ports::Entropy;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};

@@ -16,16 +16,19 @@ use carrack_authority::{
         root::{Ca, SealedKey},
     },
 };
-use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
+use carrack_integrations::provider::SealRecipients;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
+use crate::{
+    keys::Resealer,
+    reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose},
+};
 
 /// The leader task that keeps root keys and CA provider settings sealed to exactly the current servers.
 pub struct SealTask {
     pub replica: Replica,
-    pub builtin: Arc<BuiltinProvider>,
+    pub resealer: Resealer,
 }
 
 impl Task for SealTask {
@@ -70,7 +73,7 @@ impl SealTask {
     async fn reseal(&self, reseal: Reseal) -> Result<(), StepError> {
         let Some(former) = reseal.sealed.key() else { return Ok(()) };
         let seal_to = SealRecipients { slots: reseal.slots, recovery: reseal.recovery };
-        let sealed = self.builtin.reseal(former, &seal_to).map_err(|error| error.to_string())?;
+        let sealed = self.resealer.reseal(former, &seal_to).map_err(|error| error.to_string())?;
         propose(&self.replica, reseal_command(reseal.sealed, sealed)).await?;
         Ok(())
     }

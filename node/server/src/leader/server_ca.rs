@@ -10,12 +10,13 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::log;
-use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
+use carrack_integrations::provider::SealRecipients;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::{
     cluster::absent_servers::ServerPresence,
+    keys::ServerCaKey,
     reconciler::{Step, StepError, Task, TaskScope, propose},
 };
 
@@ -27,7 +28,7 @@ const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The leader task that replaces the server CA's root before it expires.
 pub struct ServerCaTask {
     pub replica: Replica,
-    pub builtin: Arc<BuiltinProvider>,
+    pub server_ca: ServerCaKey,
     pub presence: Arc<ServerPresence>,
 }
 
@@ -35,7 +36,7 @@ impl ServerCaTask {
     fn new_succession_key(&self, state: &State, now: Timestamp) -> Result<Command, StepError> {
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let seal_to = SealRecipients { slots: Vec::new(), recovery: cluster.recovery.clone() };
-        let key = self.builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
+        let key = self.server_ca.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
         Ok(Command::SetSuccessionKey(Some(Box::new(key))))
     }
 }
@@ -60,7 +61,7 @@ impl Task for ServerCaTask {
 
             match server_ca(state, now, &self.presence.absent(&self.replica)) {
                 Some(ServerCaStep::Replace) => {
-                    propose(&self.replica, replacement(&self.builtin, state, now)?).await?;
+                    propose(&self.replica, replacement(&self.server_ca, state, now)?).await?;
                     log::info!("replaced the server CA's root, which was about to expire");
                 }
                 Some(ServerCaStep::Prune { root, expected }) => {
@@ -86,25 +87,25 @@ impl Task for ServerCaTask {
 /// Returns the command for an automatic replacement of the server CA's root. Unlike [`operator_replacement`], it fails
 /// if the active root has expired. If the clocks are wrong, a root without a cross-signed certificate locks out every
 /// client permanently, so only an operator may make that decision.
-pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
+pub fn replacement(server_ca: &ServerCaKey, state: &State, now: Timestamp) -> Result<Command, StepError> {
     if let Some(expired) = expired_at(state, now) {
         let remedy = "If the servers' clocks are correct, replace it with `carrack ca rotate --server-ca` on a server";
         return Err(format!("the server CA expired at {expired}. {remedy}").into());
     }
-    operator_replacement(builtin, state, now)
+    operator_replacement(server_ca, state, now)
 }
 
 /// Generates a new server CA root on this server, and returns the command that replaces the active root with it. The
 /// new root is cross-signed unless the active one has expired.
-pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
+pub fn operator_replacement(server_ca: &ServerCaKey, state: &State, now: Timestamp) -> Result<Command, StepError> {
     let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
     let former = state.roots().server().active().ok_or("the server CA has no root")?;
     let seal_to = SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() };
 
     let root = if expired_at(state, now).is_some() {
-        builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?
+        server_ca.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?
     } else {
-        builtin.generate_next_server_root(&cluster.id, &cluster.datacenter, now, &seal_to, former)?
+        server_ca.generate_next_server_root(&cluster.id, &cluster.datacenter, now, &seal_to, former)?
     };
     Ok(Command::ReplaceServerRoot { expected_active: former.material.id, root: Box::new(root) })
 }

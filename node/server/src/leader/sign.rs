@@ -14,13 +14,16 @@ use carrack_authority::{
     roots::root::Ca,
     x509::csr::{CsrLimits, VerifiedIssuerCsr, VerifiedServerCsr},
 };
-use carrack_base::keys::serial::random_serial;
-use carrack_integrations::provider::{BuiltinProvider, IssuerToSign, Providers, builtin::ServerToSign};
+use carrack_integrations::provider::{IssuerToSign, Providers, builtin::ServerToSign};
+use carrack_keys::serial::random_serial;
 use carrack_ports::Entropy;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
+use crate::{
+    keys::ServerCaKey,
+    reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose},
+};
 
 /// The lifetime of a server certificate. It is renewed after half of this time.
 pub const SERVER_CERTIFICATE_TTL: Duration = Duration::from_secs(30 * 86_400);
@@ -29,7 +32,7 @@ pub const SERVER_CERTIFICATE_TTL: Duration = Duration::from_secs(30 * 86_400);
 pub struct SignTask {
     pub replica: Replica,
     pub entropy: Arc<dyn Entropy>,
-    pub builtin: Arc<BuiltinProvider>,
+    pub server_ca: ServerCaKey,
     pub providers: Providers,
     pub server_certificate_ttl: Duration,
 }
@@ -85,7 +88,7 @@ impl SignTask {
             ttl: self.server_certificate_ttl,
             serial: random_serial(&*self.entropy),
         };
-        let signed = self.builtin.sign_server(&pending.root, &to_sign)?;
+        let signed = self.server_ca.sign_server(&pending.root, &to_sign)?;
 
         let certificate = ServerCertificate {
             certificate: signed.der,

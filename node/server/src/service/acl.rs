@@ -5,6 +5,5 @@ pub mod links;
 pub mod namespaces;
 pub mod policies;
 pub mod roles;
-pub mod token_secrets;
 pub mod tokens;
 pub mod written_form;

@@ -19,13 +19,11 @@ use carrack_client::{
     acme::{AcmeCredentialEntry, NewAcmeCredential},
     warning::{Warning, WarningCode},
 };
-use carrack_integrations::provider::SealRecipients;
 use carrack_ports::error_chain::format_chain;
 use uuid::Uuid;
-use zeroize::Zeroizing;
 
 use super::{ServiceError, Session, acl::tokens::TokenDraft, parse_namespace, people::creator_of, random_uuid};
-use crate::{acme, context::ServerContext};
+use crate::{acme, context::ServerContext, keys::AcmeKey};
 
 /// The shortest `LeafCertTTL` with which a client that checks once a day can miss one renewal.
 const DAILY_RENEWAL_TTL_MIN: Duration = Duration::from_secs(72 * 3600);
@@ -55,6 +53,7 @@ pub fn idempotent_id(scope: &str, idempotency_key: Uuid) -> Uuid {
 /// Creates a credential and its local token. The token's secret is discarded, so only ACME can use the token.
 pub async fn create(
     session: &dyn Session,
+    acme_key: &AcmeKey,
     service: Name,
     description: Option<String>,
     includes_common_name: bool,
@@ -85,7 +84,7 @@ pub async fn create(
 
     let mut credential = AcmeCredential { id: token.accessor, service, salt: [0; 32], is_exposed: false };
     server.entropy.fill(&mut credential.salt);
-    let key = state.access().acme().key().is_none().then(|| generate_key(server, state)).transpose()?;
+    let key = state.access().acme().key().is_none().then(|| generate_key(server, acme_key, state)).transpose()?;
     let new = NewCredential { token, credential: credential.clone(), key };
 
     let mut proposed = session.propose(Command::Acme(AcmeCommand::CreateCredential(Box::new(new)))).await?;
@@ -95,7 +94,7 @@ pub async fn create(
     }
 
     let state = &session.latest_state_after(proposed.index).await.state;
-    let mac_key = acme::mac_key(server, state, &credential).map_err(|problem| {
+    let mac_key = acme_key.mac_key(state, &credential).map_err(|problem| {
         ServiceError::Unavailable(format!("{}; delete the unusable credential {}", problem.detail, credential.id))
     })?;
     let directory_url = acme::directory_url(server, state, &credential);
@@ -105,16 +104,6 @@ pub async fn create(
         directory_url,
         mac_key: URL_SAFE_NO_PAD.encode(*mac_key).into(),
     })
-}
-
-fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, ServiceError> {
-    let mut key = Zeroizing::new([0; 32]);
-    server.entropy.fill(&mut *key);
-
-    let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
-    let sealed =
-        server.builtin_provider.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
-    sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
 }
 
 fn warnings(state: &State, credential: &AcmeCredential, has_directory: bool) -> Vec<Warning> {
@@ -147,4 +136,8 @@ fn warnings(state: &State, credential: &AcmeCredential, has_directory: bool) -> 
         .flatten()
         .map(|message: String| Warning::new(WarningCode::AcmeSetup, message))
         .collect()
+}
+
+fn generate_key(server: &ServerContext, key: &AcmeKey, state: &State) -> Result<SealedKey, ServiceError> {
+    key.generate(state, &*server.entropy).map_err(|error| ServiceError::Internal(format_chain(&error)))
 }

@@ -48,10 +48,7 @@ use super::rotation::{
     cross_signing::{probe_cross_signing, provider_accepts_next_root, will_cross_sign},
     involves_external_provider, post_quantum, review_next_root,
 };
-use crate::{
-    context::ServerContext,
-    service::{ServiceError, Session},
-};
+use crate::service::{RootSession, ServiceError, Session};
 
 /// Consul's name for the built-in provider, whose root key the servers hold. carrack's own name, `builtin`, is also
 /// accepted.
@@ -84,15 +81,16 @@ pub enum ConfigOutcome {
 }
 
 /// Returns the configuration without secrets.
-pub fn read(server: &ServerContext, state: &State) -> CaConfigResponse {
+pub fn read(session: &dyn RootSession, state: &State) -> CaConfigResponse {
     // A server that has just joined cannot decrypt the provider settings yet, so it returns only the other fields.
-    let settings = configured_provider(state).and_then(|provider| server.providers.external().settings(provider).ok());
+    let settings = configured_provider(state)
+        .and_then(|provider| session.root_keys().providers().external().settings(provider).ok());
     config_response(state, settings.as_ref())
 }
 
 /// Plans or applies a change of the CA configuration. `cas` is the index that the stored configuration must have.
 pub async fn write_update(
-    session: &dyn Session,
+    session: &dyn RootSession,
     update: &CaConfigUpdate,
     cas: Option<u64>,
     mode: Mode,
@@ -203,7 +201,7 @@ pub async fn write_update(
 
 /// Returns the commands that restore the active root's key, if it is lost and the new configuration supplies it.
 async fn restore_lost_key(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     update: &CaConfigUpdate,
 ) -> Result<Option<Vec<Command>>, ServiceError> {
@@ -293,7 +291,7 @@ impl ImportedRoot {
 }
 
 fn import(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     update: &CaConfigUpdate,
     (private_key, root_cert): &(Zeroizing<String>, String),
@@ -309,7 +307,7 @@ fn import(
     let request =
         RootRequest { ttl: update.config.root_ttl, ..RootRequest::new(state, cluster, session.now(), "supplied") };
 
-    match session.server().builtin_provider.import_root(&supplied, &request) {
+    match session.root_keys().import_root(&supplied, &request) {
         Ok(root) => {
             check_supplied_root(state, &root)?;
             Ok(ImportedRoot::New(Box::new(root)))
@@ -362,27 +360,27 @@ fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, Serv
 }
 
 fn provider_generated_root(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     key_kind: KeyKind,
 ) -> Result<RootSource, ServiceError> {
     let provider = active_root(state)?.material.next_provider();
     session
-        .server()
-        .providers
+        .root_keys()
+        .providers()
         .by_name(state, &provider)
         .map_err(|error| ServiceError::Unavailable(error.to_string()))?;
     Ok(RootSource::Generated { provider, key_kind })
 }
 
 fn rotation_to(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     root: RootSource,
     update: &CaConfigUpdate,
 ) -> Result<RotationRequest, ServiceError> {
     let active = active_root(state)?;
-    let providers = &session.server().providers;
+    let providers = session.root_keys().providers();
     let without_cross_signing = update.without_cross_signing;
     let times = (session.now(), update.config.leaf_ttl);
     let is_cross_signed =

@@ -69,7 +69,8 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
         rotation.waits.push(message.clone());
         rotation.wait_details.push(RotationWait { kind: WaitKind::StepFailed, message, ..RotationWait::default() });
     }
-    status.schedule_held = status.schedule_held.or_else(|| server.providers.schedule_blocker(state).map(Into::into));
+    status.schedule_held =
+        status.schedule_held.or_else(|| server.provider_status.schedule_blocker(state).map(Into::into));
 
     for (entry, root) in status.roots.iter_mut().zip(state.roots().mesh().bundle()) {
         if root.phase == RootPhase::Retired {

@@ -27,8 +27,8 @@ use carrack_client::import::ImportReport;
 use carrack_proto::stored::encoded_length;
 
 use self::{planner::Planner, root::RootPlan};
-use super::{ServiceError, Session, random_uuid};
-use crate::consul::ConsulExport;
+use super::{ServiceError, random_uuid};
+use crate::{consul::ConsulExport, keys::TokenSecretKeys, service::RootSession};
 
 /// The size up to which a batch is filled. It is half of the limit for a Raft command.
 const BATCH_BYTES: usize = 256 << 10;
@@ -43,13 +43,21 @@ struct ImportPlan {
 }
 
 /// Reports what importing `export` would change. `export` is a [`ConsulExport`] in JSON.
-pub async fn plan(session: &dyn Session, export: Bytes) -> Result<ImportReport, ServiceError> {
-    Ok(prepare(session, export).await?.report)
+pub async fn plan(
+    session: &dyn RootSession,
+    keys: &TokenSecretKeys,
+    export: Bytes,
+) -> Result<ImportReport, ServiceError> {
+    Ok(prepare(session, keys, export).await?.report)
 }
 
 /// Imports `export`, unless its plan has a conflict.
-pub async fn apply(session: &dyn Session, export: Bytes) -> Result<ImportReport, ServiceError> {
-    let ImportPlan { report, changes, root, consul_index } = prepare(session, export).await?;
+pub async fn apply(
+    session: &dyn RootSession,
+    keys: &TokenSecretKeys,
+    export: Bytes,
+) -> Result<ImportReport, ServiceError> {
+    let ImportPlan { report, changes, root, consul_index } = prepare(session, keys, export).await?;
     if let Some(first) = report.conflicts.first() {
         return Err(ServiceError::Conflict(format!(
             "nothing was imported: {} {}: {}",
@@ -73,12 +81,13 @@ pub async fn apply(session: &dyn Session, export: Bytes) -> Result<ImportReport,
     Ok(ImportReport { applied: true, root: root.apply(session).await?, ..report })
 }
 
-async fn prepare(session: &dyn Session, body: Bytes) -> Result<ImportPlan, ServiceError> {
+async fn prepare(session: &dyn RootSession, keys: &TokenSecretKeys, body: Bytes) -> Result<ImportPlan, ServiceError> {
     session.server().replica.state().state.check_may_import()?;
     let view = session.committed_view().await?;
 
     let context = session.server().clone();
     let state = view.state().clone();
+    let keys = keys.clone();
     let plan = move || {
         // The parser's own message can quote a secret.
         let export: ConsulExport = serde_json::from_slice(&body).map_err(|error| {
@@ -89,7 +98,7 @@ async fn prepare(session: &dyn Session, body: Bytes) -> Result<ImportPlan, Servi
 
         let matches = export.check_target(&context.identity.datacenter, &context.identity.trust_domain);
         matches.map_err(|error| ServiceError::Conflict(error.to_string()))?;
-        Ok::<_, ServiceError>((Planner::plan(&context, &state, &export)?, export))
+        Ok::<_, ServiceError>((Planner::plan(&context, &keys, &state, &export)?, export))
     };
 
     // Like a restore, an import needs too much CPU time and memory to run concurrently or on a request thread.

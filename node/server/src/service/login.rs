@@ -36,12 +36,13 @@ use carrack_authority::{
     text::redacted::Redacted,
     time::Timestamp,
 };
+use carrack_base::jwt::platform_token::TOKEN_BYTES_MAX;
 use carrack_client::{acl::LoginRequest, value::Secret};
 use carrack_integrations::auth::{
     binding_rules::BindingGrant,
     jwt::key_cache::JwksCache,
     kubernetes::{
-        Kubernetes, TOKEN_BYTES_MAX,
+        Kubernetes,
         account::{Account, LOGIN_DESCRIPTION},
     },
     selector_cache::SelectorCache,

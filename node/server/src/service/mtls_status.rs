@@ -4,7 +4,11 @@ use std::{collections::BTreeSet, num::NonZeroU16, time::Duration};
 
 use carrack_authority::{
     State,
-    access::intention::{Decider, DefaultPolicy, Party, Source},
+    access::{
+        dropped_traffic::TrafficScope,
+        intention::{Decider, DefaultPolicy, Party, Source},
+    },
+    levels::DROPPED_TRAFFIC,
     spiffe::Name,
     time::Timestamp,
     transparent::{
@@ -116,10 +120,16 @@ impl<'a> Advisor<'a> {
         }
 
         let flows = self.state.access().port_flows();
-        if flows.count() >= PORT_EDGES_MAX {
+        if flows.count() >= PORT_EDGES_MAX && !self.state.cluster().supports(DROPPED_TRAFFIC) {
             self.status
                 .problems
                 .push(format!("the table of {PORT_EDGES_MAX} edges is full, so older traffic may be missing here"));
+        }
+
+        let since = self.now.minus(period);
+        let own_edges = TrafficScope::Edges(namespace.clone());
+        if self.state.access().dropped_traffic().affects(since, |scope| *scope == own_edges) {
+            self.status.problems.push("a limit has dropped some of the traffic in this period, so refused clients may be missing here; see docs/reference/transparent.md#carrack-mtls-status".into());
         }
 
         for flow in flows.all().filter(|flow| flow.observation.edge.namespace == namespace) {

@@ -9,6 +9,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_client::backup::{DifferenceEntry, RestoreResponse};
+use carrack_keys::server_keys::MethodSecrets;
 use carrack_proto::stored::backup::BackupHead;
 
 use super::{ServiceError, Session, random_uuid};
@@ -46,14 +47,14 @@ impl VerifiedBackup {
     }
 
     /// Returns the changes that [`Self::restore`] would make, and writes nothing.
-    pub async fn preview(&self, session: &dyn Session) -> Result<RestoreResponse, ServiceError> {
-        Ok(self.plan(session).await?.summary)
+    pub async fn preview(&self, session: &dyn Session, keys: &MethodSecrets) -> Result<RestoreResponse, ServiceError> {
+        Ok(self.plan(session, keys).await?.summary)
     }
 
     /// Restores the backup, and returns the changes once this server has applied them.
-    pub async fn restore(&self, session: &dyn Session) -> Result<RestoreResponse, ServiceError> {
+    pub async fn restore(&self, session: &dyn Session, keys: &MethodSecrets) -> Result<RestoreResponse, ServiceError> {
         for _ in 0..ATTEMPTS_MAX {
-            let planned = self.plan(session).await?;
+            let planned = self.plan(session, keys).await?;
             match propose_all(session, planned.commands).await {
                 Ok(index) => return Ok(RestoreResponse { index, ..planned.summary }),
                 Err(ServiceError::Rejected(Rejection::Conflict { .. })) => {}
@@ -69,14 +70,14 @@ impl VerifiedBackup {
     }
 
     /// Compares the backup with the committed state, on a worker thread.
-    async fn plan(&self, session: &dyn Session) -> Result<PlannedRestore, ServiceError> {
+    async fn plan(&self, session: &dyn Session, keys: &MethodSecrets) -> Result<PlannedRestore, ServiceError> {
         let server = session.server();
         let current = session.committed_view().await?.state().clone();
         let restore_id = random_uuid(server);
 
         let head = self.head.clone();
         let saved = self.state.clone();
-        let keys = server.keys.clone();
+        let keys = keys.clone();
         let compare = move || {
             let plan = backup::restore::plan(&current, &saved, &keys);
             let summary = summarize(&head, &current, plan.differences);

@@ -36,7 +36,7 @@ use self::cross_signing::{probe_cross_signing, provider_accepts_next_root, will_
 use super::compromise::exposure::key_id;
 use crate::{
     acme,
-    service::{ServiceError, Session},
+    service::{RootSession, ServiceError, Session},
     status::{lingering_leaves::long_lived_under, meshes::rotation_warnings, waits},
 };
 
@@ -52,7 +52,7 @@ pub enum Mode {
 
 /// Starts a rotation. The CA status reports its progress.
 pub async fn start(
-    session: &dyn Session,
+    session: &dyn RootSession,
     options: RotationOptions,
     allows_post_quantum: bool,
 ) -> Result<RotationStartResponse, ServiceError> {
@@ -63,7 +63,7 @@ pub async fn start(
     let partner_wait = options.partner_wait(session, view.state());
     let skips_wait = options.skips_partner_wait;
     let allows_self_signed = options.allows_self_signed;
-    let request = options.request(view.state(), &session.server().providers, session.now())?;
+    let request = options.request(view.state(), session.root_keys().providers(), session.now())?;
     let warnings = review_next_root(session, view.state(), &request.source, request.is_cross_signed, mode)?.into();
 
     if involves_external_provider(view.state(), &request) {
@@ -168,7 +168,7 @@ fn ensure_no_rotation(state: &State) -> Result<(), ServiceError> {
 /// A dry run. Returns the error that starting a rotation would return, or that would stall it later. Otherwise
 /// describes the rotation.
 pub async fn plan(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     options: RotationOptions,
 ) -> Result<RotationPlan, ServiceError> {
@@ -178,7 +178,7 @@ pub async fn plan(
 
     let partner_wait = options.partner_wait(session, state);
     let allows_self_signed = options.allows_self_signed;
-    let request = options.request(state, &session.server().providers, session.now())?;
+    let request = options.request(state, session.root_keys().providers(), session.now())?;
     let warnings = review_next_root(session, state, &request.source, request.is_cross_signed, Mode::Plan)?.into();
     let next_root = check_providers(session, state, &request, allows_self_signed).await?;
 
@@ -210,7 +210,7 @@ pub fn involves_external_provider(state: &State, request: &RotationRequest) -> b
 
 /// Fails if a provider would stall the rotation. Returns a description of the next root.
 async fn check_providers(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     request: &RotationRequest,
     allows_self_signed: bool,
@@ -222,7 +222,7 @@ async fn check_providers(
     next.history.allows_self_signed = allows_self_signed;
 
     let refused = |error: ProviderError| ServiceError::Invalid(format_chain(&error));
-    let provider = session.server().providers.by_name(state, provider).map_err(refused)?;
+    let provider = session.root_keys().providers().by_name(state, provider).map_err(refused)?;
     let description = provider.check_next_root(&next).await.map_err(refused)?;
     if request.is_cross_signed {
         probe_cross_signing(session, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;

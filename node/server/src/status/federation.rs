@@ -8,7 +8,6 @@ use carrack_authority::{
     State,
     federation::{Datacenter, Table},
     issuance::issuer::{Issuer, IssuerPhase},
-    levels::readers::Reader,
     roots::party::{LocatedParty, PartyId},
     spiffe::Name,
     time::Timestamp,
@@ -59,7 +58,7 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
     let expiries: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
 
     let is_local_primary = state.cluster().primary().is_none();
-    let level = state.cluster().reported_level(&Reader::Datacenter(other.name.clone(), other.cluster));
+    let level = state.reported_level_of(other);
     let own_round_trip = context.federation.distances.microseconds().remove(other.name.as_str());
 
     DatacenterEntry {

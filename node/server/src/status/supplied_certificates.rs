@@ -81,7 +81,7 @@ pub(crate) fn local(context: &ServerContext) -> Vec<WatchedCertificate> {
     let https = https.map(|period| WatchedCertificate::new(CertificateKind::Https, &context.identity.name, period));
 
     let is_leader = context.replica.subscribe().borrow().is_ready_leader();
-    let provider = is_leader.then(|| context.providers.credentials.lock().clone());
+    let provider = is_leader.then(|| context.provider_status.credentials());
     https.into_iter().chain(provider.into_iter().flatten()).collect()
 }
 

@@ -12,6 +12,13 @@ pub(crate) mod token_secrets;
 use std::path::{Path, PathBuf};
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files::{self, STANDARD_INPUT},
+    namespace::{ServiceNameFormat, outside_namespace},
+    output::{Format, LabeledValue, Output, TableWidth, or_dash, secret_file::SecretFileArgs, visible},
+};
 use carrack_client::{
     Response,
     acl::{BootstrapRequest, CloneTokenRequest, PolicyEntry, PolicyRequest, TokenEntry, TokenRequest},
@@ -39,16 +46,7 @@ use self::{
     role::RoleCommand,
     token_secrets::TokenSecretsCommand,
 };
-use crate::cli::{
-    access::namespace::scope::{ServiceNameFormat, outside_namespace},
-    client::Client,
-    cluster::token::duration_text,
-    error::CliError,
-    files::{
-        STANDARD_INPUT, {self},
-    },
-    output::{Format, LabeledValue, Output, TableWidth, or_dash, secret_file::SecretFileArgs, visible},
-};
+use crate::cli::cluster::token::duration_text;
 
 /// The subcommands of `carrack acl`.
 #[derive(Clone, Debug, Subcommand)]

@@ -6,6 +6,12 @@ mod sources;
 
 use std::path::PathBuf;
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output},
+};
 use carrack_server::audit::{
     query::Filter,
     record::{LogName, Record},
@@ -14,12 +20,6 @@ use carrack_server::audit::{
 use clap::{Args, Subcommand};
 
 use self::sources::{FileWithoutRecords, Sources};
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, Output},
-};
 
 /// The subcommands of `carrack audit`.
 #[derive(Clone, Debug, Subcommand)]

@@ -10,6 +10,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    login_credential::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
+    output::{Format, Output, secret_file::SecretFileArgs},
+};
 use carrack_client::{
     Response,
     acl::{LoginRequest, TokenEntry},
@@ -23,14 +30,9 @@ use serde_json::json;
 pub use self::error::SignInError;
 use self::oidc::OidcArgs;
 use crate::cli::{
-    access::acl::{
-        binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
-        print_new_token,
-    },
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, Output, secret_file::SecretFileArgs},
+    Command,
+    access::acl::{AclCommand, print_new_token},
+    certificates::leaf::LeafCommand,
 };
 
 /// The arguments of `carrack login`.
@@ -157,5 +159,30 @@ impl<'a> TokenSinkFile<'a> {
 
     fn write(&self, secret: &str) -> Result<(), CliError> {
         files::write_all(self.directory, &[(self.name.into(), secret.as_bytes())]).map(drop)
+    }
+}
+
+/// Returns whether a command that connects to a server acts with the saved login.
+pub(crate) const fn uses_saved_login(command: &Command) -> bool {
+    match command {
+        // A renewal loop would outlive the person's token.
+        Command::Leaf(LeafCommand::Get(arguments)) => !arguments.renewal.renew && arguments.login.is_none(),
+        // `logout` reads the file itself, and the other two have their own credentials.
+        Command::Logout | Command::Login(_) | Command::Acl(AclCommand::Bootstrap { .. }) => false,
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_loop_does_not_use_the_saved_login() {
+        let applies =
+            |line: &str| uses_saved_login(&<crate::cli::Cli as clap::Parser>::parse_from(line.split(' ')).command);
+
+        assert!(applies("carrack leaf get web --out web"));
+        assert!(!applies("carrack leaf get web --out web --renew"));
     }
 }

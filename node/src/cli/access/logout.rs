@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use carrack_client::{endpoints::LOG_OUT, error_reason::ErrorReason};
-use serde_json::json;
-
-use crate::cli::{
+use carrack_cli::{
     client::{Client, login_file::SavedLogin, saved_login::LoginStatus},
     error::CliError,
     output::{Format, Output},
 };
+use carrack_client::{endpoints::LOG_OUT, error_reason::ErrorReason};
+use serde_json::json;
 
 const LOGGED_OUT: &str = "Logged out. The token is no longer valid.";
 

@@ -1,9 +1,13 @@
 //! `carrack namespace`: manages namespaces, which give each team its own services, tokens, policies and intentions.
 
 pub(crate) mod class;
-pub mod scope;
 
 use carrack_authority::text::error_text::counted;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, LabeledValue, Output, or_dash},
+};
 use carrack_client::{
     Response,
     acl::{AclDefaults, NamespaceContents, NamespaceEntry, NamespaceRequest},
@@ -16,14 +20,9 @@ use carrack_client::{
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::cli::{
-    access::acl::{
-        grant_changes::note_removed,
-        grants::{link_names, links_by_name, replace_if_set, replace_unless_empty, require_change},
-    },
-    client::Client,
-    error::CliError,
-    output::{Format, LabeledValue, Output, or_dash},
+use crate::cli::access::acl::{
+    grant_changes::note_removed,
+    grants::{link_names, links_by_name, replace_if_set, replace_unless_empty, require_change},
 };
 
 /// The subcommands of `carrack namespace`.

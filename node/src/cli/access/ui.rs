@@ -1,13 +1,12 @@
 //! `carrack ui`: prints a one-time link that signs in to the web UI.
 
-use carrack_client::{cluster::UiLink, endpoints::CREATE_UI_LINK};
-use serde::Serialize;
-
-use crate::cli::{
+use carrack_cli::{
     client::Client,
     error::CliError,
     output::{Format, Output},
 };
+use carrack_client::{cluster::UiLink, endpoints::CREATE_UI_LINK};
+use serde::Serialize;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -1,17 +1,17 @@
 //! `carrack agent settings`: changes and shows the settings that the servers distribute to agents.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+    settings::parse_assignment,
+};
 use carrack_client::{
     agent_settings::{AgentSettingsEntry, AgentSettingsRequest},
     endpoints::{CHANGE_AGENT_SETTINGS, LIST_AGENT_SETTINGS, READ_AGENT_SETTINGS},
 };
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use serde_json::json;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 /// The subcommands of `carrack agent settings`.
 #[derive(Clone, Debug, Subcommand)]
@@ -59,12 +59,6 @@ impl ScopeArgs {
         let Self { node_prefix, pods_in } = self.clone();
         AgentSettingsRequest { node_prefix, pods_in, ..AgentSettingsRequest::default() }
     }
-}
-
-/// Parses the value of a flag such as `NAME=VALUE`.
-pub(in crate::cli) fn parse_assignment(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
-    Ok((name.into(), value.into()))
 }
 
 impl SettingsCommand {

@@ -4,6 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use carrack_base::json_body::is_name;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     ca::{RootCsrRequest, RootCsrResponse, RootImportRequest},
     endpoints,
@@ -15,12 +21,6 @@ use serde_json::{Map, json};
 use super::{
     config::{key_value, refuse_secret, resolve_value},
     rotation::{note_mesh_warnings, note_warnings, print_warnings},
-};
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, Output, visible},
 };
 
 /// The arguments of `carrack ca csr`.

@@ -2,6 +2,12 @@
 
 use carrack_authority::{key::KeyKind, x509::pem::CERTIFICATE};
 use carrack_base::{config::key::closest_name, json_body::is_name};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     Response,
     ca::{CaConfigPlan, CaConfigRequest, CaConfigResponse},
@@ -11,12 +17,6 @@ use carrack_client::{
 use serde_json::{Map, Value, json};
 
 use super::{config_file, rotation};
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, Output, visible},
-};
 
 /// The pseudo-key for an `@FILE` argument, which supplies a whole file of settings.
 const FILE: &str = "@";
@@ -404,7 +404,7 @@ mod tests {
                 reason,
                 text: String::new(),
                 ids: Box::default(),
-                token_source: crate::cli::error::TokenSource::Settings,
+                token_source: carrack_cli::error::TokenSource::Settings,
             })
         };
 

@@ -5,9 +5,10 @@ use std::path::Path;
 
 use carrack_authority::access::acl::hcl;
 use carrack_base::json_body::is_name;
+use carrack_cli::{error::CliError, files};
 use serde_json::{Map, Value};
 
-use crate::cli::{error::CliError, files, intention::config_entry::object};
+use crate::cli::intention::config_entry::object;
 
 /// Reads the CA settings from a file, including `Provider`.
 pub(crate) fn read(path: &Path) -> Result<Vec<(String, Value)>, CliError> {

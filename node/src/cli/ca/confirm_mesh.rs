@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use carrack_client::{ca::MeshConfirmationRequest, endpoints};
-use clap::Args;
-
-use super::rotation::required_actions;
-use crate::cli::{
+use carrack_cli::{
     client::Client,
     error::CliError,
     files,
     output::{Format, Output, visible},
 };
+use carrack_client::{ca::MeshConfirmationRequest, endpoints};
+use clap::Args;
+
+use super::rotation::required_actions;
 
 /// The arguments of `carrack ca confirm-mesh`.
 #[derive(Args, Clone, Debug)]

@@ -1,17 +1,16 @@
 //! Waits until the other datacenters have applied a halt or a revocation, and names those that have not.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Merged, Output, visible},
+};
 use carrack_client::{
     endpoints,
     federation::{ConfirmationResponse, UnconfirmedDatacenter},
 };
 use serde::Serialize;
 use serde_json::json;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Merged, Output, visible},
-};
 
 /// A change that the primary replicates to every datacenter.
 #[derive(Clone, Copy, Debug)]

@@ -1,17 +1,16 @@
 //! `carrack ca crl|crl-subscribers`: prints the CRLs, and lists or removes the verifiers that subscribe to them.
 
+use carrack_cli::{
+    client::{Client, split_page},
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     Preserved,
     ca::CrlSubscriberEntry,
     endpoints::{LIST_CRL_SUBSCRIBERS, READ_CRLS, REMOVE_CRL_SUBSCRIBER},
 };
 use serde_json::json;
-
-use crate::cli::{
-    client::{Client, split_page},
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 const SUBSCRIBERS_PER_PAGE: usize = 1000;
 

@@ -1,6 +1,11 @@
 //! `carrack ca dismiss`: stops `carrack status` from reporting a warning or a party.
 
 use carrack_authority::{spiffe::Name, text::error_text::counted};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     backup::LostChanges,
     ca::{DismissalRequest, PartyDismissalRequest},
@@ -10,11 +15,6 @@ use clap::{ArgGroup, Args};
 use serde_json::json;
 
 use super::rotation::required_actions;
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 const SELECT_DATACENTER: &str = "select the party's datacenter with --dc";
 

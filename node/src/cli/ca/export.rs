@@ -4,15 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use carrack_client::endpoints;
-use serde_json::json;
-
-use crate::cli::{
+use carrack_cli::{
     client::Client,
     error::CliError,
     files,
     output::{Format, Output, visible},
 };
+use carrack_client::endpoints;
+use serde_json::json;
 
 const CERTIFICATE: &str = "root.pem";
 const KEY: &str = "root.key.age";

@@ -1,13 +1,12 @@
 //! `carrack ca recovery-key`: shows or replaces the datacenter's recovery recipients.
 
-use carrack_base::keys::sealing::Recipient;
-use carrack_client::{backup::RecoveryKeyRequest, endpoints};
-
-use crate::cli::{
+use carrack_base::keys::recipient::Recipient;
+use carrack_cli::{
     client::Client,
     error::CliError,
     output::{Format, Output},
 };
+use carrack_client::{backup::RecoveryKeyRequest, endpoints};
 
 pub(super) async fn run(recipients: &[String], client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     // The check is local, so that a secret key that is passed by mistake is not sent to the server.

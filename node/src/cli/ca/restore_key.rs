@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 
 use carrack_authority::roots::root::{LOST_PROVIDER, NewRoot};
-use carrack_client::{ca::RootKeyRequest, endpoints};
-use carrack_server::backup::recover::UnlockedBackup;
-use serde_json::json;
-
-use crate::cli::{
+use carrack_cli::{
     client::Client,
-    cluster::snapshot::unlock,
     error::CliError,
     files,
     output::{Format, Output},
 };
+use carrack_client::{ca::RootKeyRequest, endpoints};
+use carrack_server::backup::recover::UnlockedBackup;
+use serde_json::json;
+
+use crate::cli::cluster::snapshot::unlock;
 
 /// The arguments of `carrack ca restore-key`.
 #[derive(Clone, Debug, clap::Args)]

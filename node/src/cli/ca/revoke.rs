@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use carrack_authority::text::{error_text::counted, redacted::Redacted};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     ca::{DatacenterRevocationRequest, RetiredRootRequest, ServerCaRotationRequest, ServerRevocationRequest, WaitKind},
     endpoints,
@@ -11,14 +16,9 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::confirmation::{Change, Confirmation};
-use crate::cli::{
-    ca::{
-        rotation::required_actions,
-        rotation_status::{action_lines, fetch, fetch_from_primary},
-    },
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
+use crate::cli::ca::{
+    rotation::required_actions,
+    rotation_status::{action_lines, fetch, fetch_from_primary},
 };
 
 /// Time after which a rotation is reported as blocked. If all servers and agents are reachable, a rotation activates

@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use carrack_authority::text::error_text::counted;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     ca::{RootRevocation, RootRevocations, RootRevocationsRequest},
     endpoints::REVOKE_ROOTS,
@@ -13,12 +18,7 @@ use super::{
     confirmation::{Change, Confirmation},
     rotation_status::{action_lines, fetch_draining, name_format, unattended_lines, without_reported_holders},
 };
-use crate::cli::{
-    causes,
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
+use crate::cli::causes;
 
 /// Covers an emergency rotation, the renewals and the reloads.
 const WAIT_MAX: Duration = Duration::from_secs(90);

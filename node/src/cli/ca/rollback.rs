@@ -1,5 +1,10 @@
 //! `carrack ca rollback`: rolls back a root rotation. The command is idempotent.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     ca::{CaStatus, RollbackRequest, RotationEntry},
     endpoints,
@@ -7,11 +12,6 @@ use carrack_client::{
 use serde_json::json;
 
 use super::{rotation::note_mesh_warnings, rotation_status::fetch_from_primary};
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 /// The action that `carrack ca rollback` takes.
 enum RollbackAction<'a> {

@@ -2,6 +2,11 @@
 
 use carrack_authority::key::KeyKind;
 use carrack_base::config::duration;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     ca::{RotationControlRequest, RotationEntry, RotationOptions, ScheduleRequest, ServerCaRotationRequest, WaitKind},
     endpoints,
@@ -14,11 +19,6 @@ use super::{
     rotation_plan,
     rotation_status::{action_lines, describe_schedule, fetch, fetch_from_primary},
     rotation_watch::{ProbeArguments, RotationWatch},
-};
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
 };
 
 const SKIP_PARTNER_WAIT: &str = "skip-partner-wait";

@@ -1,6 +1,11 @@
 //! `carrack ca rotate --plan`: a dry run that prints the steps of a root rotation from the cluster's current state.
 
 use carrack_authority::{plan::reissue::reissue_rate, text::error_text::counted};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     ca::{CaRoot, CaStatus, RotationPlan},
     endpoints,
@@ -10,11 +15,6 @@ use serde_json::json;
 use super::{
     rotation::{RotateArguments, print_warnings},
     rotation_status::fetch_from_primary,
-};
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
 };
 
 pub(crate) async fn show(

@@ -6,6 +6,12 @@ use carrack_authority::{
     spiffe::{SpiffeId, SpiffePath},
     text::error_text::counted,
 };
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::ServiceNameFormat,
+    output::{Format, Output, shell_quote, visible},
+};
 use carrack_client::{
     Response,
     ca::{
@@ -16,13 +22,7 @@ use carrack_client::{
 };
 
 use super::rotation_watch::{ProbeArguments, RotationWatch};
-use crate::cli::{
-    access::namespace::scope::ServiceNameFormat,
-    causes,
-    client::Client,
-    error::CliError,
-    output::{Format, Output, shell_quote, visible},
-};
+use crate::cli::causes;
 
 /// Maximum number of certificates without an agent that the short form lists.
 const UNATTENDED_IN_SHORT_FORM: usize = 2;

@@ -9,6 +9,12 @@ use std::{
 
 use carrack_authority::text::error_text::counted;
 use carrack_base::system::SystemClock;
+use carrack_cli::{
+    client::{Client, connection::warn_of_address},
+    error::CliError,
+    namespace::ServiceNameFormat,
+    output::{Format, Merged, Output, visible},
+};
 use carrack_client::ca::{CaStatus, describe_phase};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -18,13 +24,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::rotation_status::{action_lines, awaited_line, fetch_draining, name_format, unattended_lines, wait_lines};
-use crate::cli::{
-    access::namespace::scope::ServiceNameFormat,
-    client::{Client, connection::warn_of_address},
-    error::CliError,
-    output::{Format, Merged, Output, visible},
-    probe::{ProbeReporter, Prober, Target},
-};
+use crate::cli::probe::{ProbeReporter, Prober, Target};
 
 /// How long `--watch` keeps retrying while status requests fail.
 const ERROR_GRACE_PERIOD: Duration = Duration::from_secs(30);

@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use carrack_authority::text::error_text::counted;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     ca::{IssuerWithdrawalRequest, IssuerWithdrawalResponse},
     endpoints::{PLAN_ISSUER_WITHDRAWAL, WITHDRAW_ISSUER},
@@ -10,12 +15,9 @@ use carrack_client::{
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::confirmation::{Change, Confirmation};
-use super::rotation::required_actions;
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
+use super::{
+    confirmation::{Change, Confirmation},
+    rotation::required_actions,
 };
 
 /// Each request has a record in the audit log.

@@ -1,5 +1,11 @@
 //! `carrack acme credential`: manages the credentials with which ACME clients register their accounts.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::{ServiceArg, ServiceNameFormat},
+    output::{Format, Output, secret_file::SecretFileArgs, visible},
+};
 use carrack_client::{
     Preserved, Response,
     acme::{AcmeCredentialEntry, AcmeCredentialRequest, NewAcmeCredential},
@@ -7,13 +13,6 @@ use carrack_client::{
 };
 use clap::Subcommand;
 use serde_json::json;
-
-use crate::cli::{
-    access::namespace::scope::{ServiceArg, ServiceNameFormat},
-    client::Client,
-    error::CliError,
-    output::{Format, Output, secret_file::SecretFileArgs, visible},
-};
 
 /// The subcommands of `carrack acme`.
 #[derive(Clone, Debug, Subcommand)]

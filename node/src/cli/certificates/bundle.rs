@@ -4,19 +4,18 @@ use std::path::{Path, PathBuf};
 
 use carrack_authority::x509::pem;
 use carrack_base::jwt::document;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output, or_dash},
+};
 use carrack_client::{
     ca::BundleRequest,
     endpoints::{DELETE_BUNDLE, LIST_BUNDLES, READ_OWN_BUNDLE, WRITE_BUNDLE},
 };
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, Output, or_dash},
-};
 
 /// The subcommands of `carrack bundle`.
 #[derive(Clone, Debug, Subcommand)]

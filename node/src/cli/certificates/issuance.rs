@@ -10,6 +10,12 @@ use carrack_authority::{
     time::Timestamp,
     x509::leaf_name::LeafName,
 };
+use carrack_cli::{
+    client::{BLOCKING_WAIT, Client},
+    error::CliError,
+    namespace::is_identity_in_selected_namespace,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     Preserved, Request,
     ca::{IssuanceEntry, IssuanceLogPage},
@@ -17,13 +23,6 @@ use carrack_client::{
 };
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
-
-use crate::cli::{
-    access::namespace::scope::is_identity_in_selected_namespace,
-    client::{BLOCKING_WAIT, Client},
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 /// Number of records per request. A full page is about a megabyte.
 const PAGE_RECORDS: u64 = 1000;

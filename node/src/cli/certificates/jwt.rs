@@ -3,19 +3,18 @@
 
 use carrack_authority::issuance::trust::JWT_SVID_TTL_MAX;
 use carrack_base::config::duration;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::ServiceArg,
+    output::{Format, Output, or_dash, secret_file::SecretFileArgs},
+};
 use carrack_client::{
     ca::JwtSvidRequest,
     endpoints::{LIST_JWT_KEYS, REVOKE_JWT_KEY, SIGN_JWT_SVID},
 };
 use clap::{Args, Subcommand};
 use serde_json::json;
-
-use crate::cli::{
-    access::namespace::scope::ServiceArg,
-    client::Client,
-    error::CliError,
-    output::{Format, Output, or_dash, secret_file::SecretFileArgs},
-};
 
 /// The subcommands of `carrack jwt`.
 #[derive(Clone, Debug, Subcommand)]

@@ -22,9 +22,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     x509::{
         CertificateFacts, RequestedName, build_csr,
-        pem::{
-            CERTIFICATE_REQUEST, {self},
-        },
+        pem::{self, CERTIFICATE_REQUEST},
     },
 };
 use carrack_base::{
@@ -38,6 +36,14 @@ use carrack_base::{
         CHAIN as CHAIN_FILE, FileAccess, LeafFileContents, Mode, Owner, ROOTS as ROOTS_FILE, clone_key,
         create_directory, key_file, leaf_file, lock_if_unmanaged, read_password,
     },
+};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    login_credential::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
+    namespace::ServiceArg,
+    output::{Format, Merged, Output, shell_quote, visible},
 };
 use carrack_client::{
     ca::{ClientHost, SignRequest, SignedCertificate},
@@ -55,17 +61,7 @@ use self::{
     records::{LeafListArgs, LeafRevokeArgs},
     renewal::RenewalArgs,
 };
-use crate::cli::{
-    access::{
-        acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
-        namespace::scope::ServiceArg,
-    },
-    client::Client,
-    cluster::token::duration_text,
-    error::CliError,
-    files,
-    output::{Format, Merged, Output, shell_quote, visible},
-};
+use crate::cli::cluster::token::duration_text;
 
 /// The subcommands of `carrack leaf`.
 #[derive(Clone, Debug, Subcommand)]

@@ -1,6 +1,12 @@
 //! `carrack service names`: manages the names and the lifetime of a service's certificates.
 
 use carrack_authority::{spiffe::Name, x509::leaf_name::LeafName};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
+    output::{Format, Output, or_dash, visible},
+};
 use carrack_client::{
     Preserved, Response,
     ca::{ReleasedDnsName, ServiceNamesEntry, ServiceNamesRequest},
@@ -8,14 +14,7 @@ use carrack_client::{
 };
 use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 
-use crate::cli::{
-    access::namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
-    catalog::ListArgs,
-    client::Client,
-    cluster::token::duration_text,
-    error::CliError,
-    output::{Format, Output, or_dash, visible},
-};
+use crate::cli::{catalog::ListArgs, cluster::token::duration_text};
 
 /// The subcommands of `carrack service`.
 #[derive(Clone, Debug, Subcommand)]

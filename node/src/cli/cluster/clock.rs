@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use carrack_base::config::duration;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output},
+};
 use carrack_client::{
     cluster::ClockStatus,
     endpoints::{READ_CLOCK, SET_CLOCK_BACK},
 };
 use clap::Subcommand;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output},
-};
 
 /// The subcommands of `carrack clock`.
 #[derive(Clone, Debug, Subcommand)]

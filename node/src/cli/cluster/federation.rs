@@ -10,6 +10,11 @@ use std::{
 };
 
 use carrack_authority::time::format_short_duration;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, or_dash, visible, yes_or_no},
+};
 use carrack_client::{
     endpoints::{CREATE_FEDERATION_TOKEN, READ_FEDERATION, REMOVE_DATACENTER, SET_PROMOTION_POLICY},
     federation::{
@@ -21,12 +26,7 @@ use clap::Subcommand;
 use serde_json::json;
 
 use self::{promote::PromoteArguments, switchover::SwitchoverArguments};
-use crate::cli::{
-    client::Client,
-    cluster::token::duration_text,
-    error::CliError,
-    output::{Format, Output, or_dash, visible, yes_or_no},
-};
+use crate::cli::cluster::token::duration_text;
 
 /// The subcommands of `carrack federation`.
 #[derive(Clone, Debug, Subcommand)]

@@ -7,21 +7,13 @@ use std::{
     collections::BTreeMap,
     error::Error,
     fs::File,
-    io::{
-        BufReader, {self},
-    },
+    io::{self, BufReader},
     path::{Path, PathBuf},
 };
 
 use carrack_authority::{spiffe::Name, text::error_text::counted};
 use carrack_base::config::CertificateFiles;
-use carrack_client::endpoints::{
-    APPLY_IMPORT, FINISH_IMPORT, LIST_ROOTS, PLAN_IMPORT, READ_AGENT_SELF, READ_TOKEN_SECRETS,
-};
-use carrack_server::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, snapshot};
-use clap::{Args, Subcommand, ValueEnum};
-
-use crate::cli::{
+use carrack_cli::{
     client::{
         BACKUP_TIMEOUT, Client,
         connection::{ConnectionArgs, warn_of_address},
@@ -30,6 +22,11 @@ use crate::cli::{
     files::STANDARD_INPUT,
     output::{Format, Output},
 };
+use carrack_client::endpoints::{
+    APPLY_IMPORT, FINISH_IMPORT, LIST_ROOTS, PLAN_IMPORT, READ_AGENT_SELF, READ_TOKEN_SECRETS,
+};
+use carrack_server::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, snapshot};
+use clap::{Args, Subcommand, ValueEnum};
 
 /// The subcommands of `carrack import`.
 #[derive(Subcommand)]
@@ -94,11 +91,11 @@ pub struct ConsulArgs {
 }
 
 fn failure(what: impl Into<String>, source: impl Into<Box<dyn Error + Send + Sync>>, advice: &'static str) -> CliError {
-    CliError::Import { what: what.into(), next: Some(advice), source: Some(source.into()) }
+    CliError::Failed { what: what.into(), next: Some(advice), source: Some(source.into()) }
 }
 
 fn refusal(what: impl ToString) -> CliError {
-    CliError::Import { what: what.to_string(), next: None, source: None }
+    CliError::Failed { what: what.to_string(), next: None, source: None }
 }
 
 impl ImportCommand {
@@ -208,7 +205,7 @@ impl ConsulArgs {
         let advice = "check --from, --consul-token, --consul-cacert and --consul-client-cert, or use --snapshot alone";
         let live = read.await.map_err(|error| match error {
             // This error already has its own advice.
-            CliError::Import { .. } => error,
+            CliError::Failed { .. } => error,
             error => failure("cannot read from Consul", error, advice),
         })?;
 

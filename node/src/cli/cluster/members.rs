@@ -1,16 +1,15 @@
 //! `carrack members`: lists and removes the datacenter's servers, transfers leadership, and disables the join secret.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, or_dash, yes_or_no},
+};
 use carrack_client::{
     endpoints::{DISABLE_JOIN_SECRET, LIST_MEMBERS, REMOVE_MEMBER, TRANSFER_LEADERSHIP},
     status::MemberEntry,
 };
 use clap::Subcommand;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, or_dash, yes_or_no},
-};
 
 /// The subcommands of `carrack members`.
 #[derive(Clone, Debug, Subcommand)]

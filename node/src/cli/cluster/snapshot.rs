@@ -10,6 +10,12 @@ use std::{
 
 use carrack_authority::text::error_text::counted;
 use carrack_base::input_file::read_bytes_from;
+use carrack_cli::{
+    client::{BACKUP_TIMEOUT, Client},
+    error::CliError,
+    files,
+    output::{Format, Output},
+};
 use carrack_client::{
     backup::RestoreResponse,
     endpoints::{PLAN_RESTORE, READ_LEADER, RESTORE_BACKUP, SAVE_BACKUP},
@@ -22,12 +28,6 @@ use serde_json::json;
 
 pub(in crate::cli) use self::recover::{unlock, unlock_archive};
 use self::{inspect::InspectArguments, recover::RecoverArguments};
-use crate::cli::{
-    client::{BACKUP_TIMEOUT, Client},
-    error::CliError,
-    files,
-    output::{Format, Output},
-};
 
 /// The subcommands of `carrack snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -98,7 +98,7 @@ fn read_archive(path: &Path) -> Result<Vec<u8>, CliError> {
 }
 
 fn unusable(path: &Path) -> impl Fn(BackupError) -> CliError {
-    move |source| CliError::Backup { what: path.display().to_string(), source: Box::new(source) }
+    move |source| CliError::failed(format!("cannot use {}", path.display()), source)
 }
 
 async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -114,7 +114,7 @@ async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<
     let request = SAVE_BACKUP.request().flag("stale", is_stale).timeout(BACKUP_TIMEOUT);
     let archive = client.send_raw(request.response_limit(ARCHIVE_BYTES_MAX)).await?.into_bytes();
     let what = format!("the response of the server at {}", client.address());
-    let head = Backup::verify(&archive).map_err(|source| CliError::Backup { what, source: Box::new(source) })?.head;
+    let head = Backup::verify(&archive).map_err(|source| CliError::failed(format!("cannot use {what}"), source))?.head;
 
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     files::write_all(directory, &[(name.to_owned(), &archive)])?;

@@ -1,6 +1,11 @@
 //! `carrack status`: shows the leader, the Raft log's progress, the servers, the CA and current problems.
 
 use carrack_base::telemetry::problems::ProblemCode;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, or_dash, visible},
+};
 use carrack_client::{
     endpoints::READ_STATUS,
     status::{BundleStatus, CaSummary, Cause, SnapshotTransfer, StatusResponse},
@@ -8,10 +13,7 @@ use carrack_client::{
 
 use crate::cli::{
     causes,
-    client::Client,
     cluster::{federation, members, upgrade},
-    error::CliError,
-    output::{Format, Output, or_dash, visible},
 };
 
 const SHORT_FORM_LABELS: [&str; 6] =

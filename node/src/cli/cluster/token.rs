@@ -2,18 +2,17 @@
 //! datacenter.
 
 use carrack_base::config::duration;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, secret_file::SecretFileArgs, visible},
+};
 use carrack_client::{
     cluster::JoinTokenRequest,
     endpoints::{CREATE_AGENT_TOKEN, CREATE_JOIN_TOKEN, DELETE_UNUSED_TOKEN, LIST_UNUSED_TOKENS},
 };
 use clap::Subcommand;
 use serde_json::json;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, secret_file::SecretFileArgs, visible},
-};
 
 /// The subcommands of `carrack token`.
 #[derive(Clone, Debug, Subcommand)]

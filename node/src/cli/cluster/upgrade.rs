@@ -1,16 +1,15 @@
 //! `carrack upgrade status|finish`: shows and raises the datacenter's feature level after a rolling upgrade.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     endpoints::{FINISH_UPGRADE, READ_UPGRADE},
     status::UpgradeStatus,
 };
 use clap::Subcommand;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 /// The subcommands of `carrack upgrade`.
 #[derive(Clone, Debug, Subcommand)]

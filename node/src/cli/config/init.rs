@@ -2,9 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{
-        Permissions, {self},
-    },
+    fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf, absolute},
 };
@@ -17,22 +15,21 @@ use carrack_base::{
         key_encryption::WrappingKey,
         load, trust_domain_problem,
     },
-    keys::sealing::{AgeSealer, Sealer, SealingIdentity, read_identities},
     system::SystemEntropy,
     terminal_text::toml_string,
 };
+use carrack_cli::{
+    error::CliError,
+    files,
+    output::{Format, Output},
+    settings::ServerFlags,
+};
+use carrack_keys::sealing::{AgeSealer, Sealer, SealingIdentity, read_identities};
 use carrack_ports::Entropy;
 use clap::Args;
 use serde_json::json;
 use uuid::Builder;
 use zeroize::Zeroizing;
-
-use crate::cli::{
-    error::CliError,
-    files,
-    output::{Format, Output},
-    server::settings::ServerFlags,
-};
 
 const SET_GROUP_ID: u32 = 0o2000;
 /// The marker file has a separate directory, which is the only one in `--out` that a server must be able to write.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use carrack_cli::{
+    error::CliError,
+    output::{Format, Output},
+};
 use carrack_integrations::auth::kubernetes::Pod;
 use clap::Args;
 use serde_json::json;
 
 use super::init::{management_token, random_secret};
-use crate::cli::{
-    error::CliError,
-    output::{Format, Output},
-};
 
 /// The arguments of `carrack config create-secret`.
 #[derive(Clone, Debug, Args)]

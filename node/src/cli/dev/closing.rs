@@ -3,12 +3,13 @@
 use std::io::Write;
 
 use carrack_authority::text::error_text::counted;
+use carrack_cli::output::shell_quote;
 
 use super::{
     CALLER, DevError, DevOptions, SERVICE,
     layout::{Dev, ENVIRONMENT},
 };
-use crate::cli::{access::ui::SignInLink, output::shell_quote};
+use crate::cli::access::ui::SignInLink;
 
 impl Dev {
     pub(super) async fn print_summary(

@@ -8,6 +8,7 @@ use std::{
 };
 
 use carrack_authority::{catalog::EndpointHealth, spiffe::Name};
+use carrack_cli::{client::Client, error::CliError};
 use carrack_client::{
     acl::BindingRuleRequest,
     endpoints::{CREATE_BINDING_RULE, DELETE_BINDING_RULE},
@@ -25,7 +26,6 @@ use super::{
     formation::{AgentLayout, Datacenter, POLL_INTERVAL, wait_until},
     layout::Dev,
 };
-use crate::cli::{client::Client, error::CliError};
 
 /// The node name of the demo's own agent. When it leaves, the servers delete the proxies' token and release their
 /// certificates, which later rotations would otherwise report as not renewed.

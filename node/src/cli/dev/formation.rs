@@ -4,13 +4,10 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_agent::data_directory::AGENT_FILE;
+use carrack_agent_api::agent::{Agent, AgentOptions, AgentPorts};
 use carrack_authority::{issuance::issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
-    config::{
-        Config, HostPort, Layers, Purpose,
-        agent::SocketSettings,
-        {self},
-    },
+    config::{self, Config, HostPort, Layers, Purpose, agent::SocketSettings},
     data_directory::is_initialized,
     open_files::OpenFileLimit,
 };
@@ -21,7 +18,7 @@ use carrack_server::{
     },
     service::login::unix::UNIX,
 };
-use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, StartMode, advertised_addresses};
+use carrack_startup::{Server, StartMode, advertised_addresses};
 use tokio::time::{Instant, sleep};
 
 use super::{DATACENTER_STEP, DevError, PORT_STEP, Progress, SERVERS, STARTUP_TIMEOUT, layout::Dev};

@@ -7,17 +7,18 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use carrack_base::{config::agent::SOCKET_PATH_BYTES_MAX, input_file::read_text_blocking, keys::sealing::Sealer};
-use carrack_client::{acl::BootstrapRequest, endpoints::BOOTSTRAP_ACL};
-use zeroize::Zeroizing;
-
-use super::{DATACENTER_STEP, DATACENTERS_MAX, DevError, DevOptions, PORT_STEP, Progress, SERVERS, SERVERS_MAX};
-use crate::cli::{
+use carrack_base::{config::agent::SOCKET_PATH_BYTES_MAX, input_file::read_text_blocking};
+use carrack_cli::{
     client::{Client, connection::Connection},
     files,
     output::shell_quote,
-    probe::Target,
 };
+use carrack_client::{acl::BootstrapRequest, endpoints::BOOTSTRAP_ACL};
+use carrack_keys::sealing::Sealer;
+use zeroize::Zeroizing;
+
+use super::{DATACENTER_STEP, DATACENTERS_MAX, DevError, DevOptions, PORT_STEP, Progress, SERVERS, SERVERS_MAX};
+use crate::cli::probe::Target;
 
 /// The file to `source` in a second terminal. It sets the address, token, server CA, probe targets and `PATH`.
 pub(super) const ENVIRONMENT: &str = "env";
@@ -72,10 +73,10 @@ impl Dev {
 
     /// Returns the recovery recipient (the public key). The recovery key is generated on the first start.
     pub(super) fn recovery(&self) -> Result<String, DevError> {
-        let sealer = carrack_base::keys::sealing::AgeSealer;
+        let sealer = carrack_keys::sealing::AgeSealer;
         let path = self.directory.join(RECOVERY);
         if let Some(text) = self.read(RECOVERY)? {
-            let identities = carrack_base::keys::sealing::read_identities(&sealer, &text);
+            let identities = carrack_keys::sealing::read_identities(&sealer, &text);
             return Ok(identities.map_err(DevError::Recovery)?[0].recipient().to_string());
         }
 

@@ -5,6 +5,7 @@ use std::{io::Write, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::system::SystemClock;
+use carrack_cli::{client::Client, namespace::ServiceNameFormat, output::visible};
 use carrack_client::ca::{CaStatus, RotationEntry};
 use carrack_startup::Server;
 use tokio::time::{Instant, sleep};
@@ -15,13 +16,10 @@ use super::{
     layout::Dev,
 };
 use crate::cli::{
-    access::namespace::scope::ServiceNameFormat,
     ca::{
         rotation_status::fetch_from_primary,
         rotation_watch::{changed_lines, progress, remaining_leaf_lines},
     },
-    client::Client,
-    output::visible,
     probe::{ProbeReporter, ProbeResults, Prober, Target},
 };
 

@@ -4,8 +4,15 @@
 use carrack_authority::{access::acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
 use carrack_base::{
     input_file::read_text_blocking,
-    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
-    tls::workload::{Workload, run_mtls_handshake},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
+    tls::{
+        identity::ServerCredential,
+        workload::{Workload, run_mtls_handshake},
+    },
+};
+use carrack_cli::{
+    files,
+    output::{Format, Output},
 };
 use carrack_client::{
     endpoints::{AUTHORIZE_CONNECTION, LIST_AGENT_ROOTS, READ_AGENT_LEAF},
@@ -20,11 +27,7 @@ use super::{
     formation::{Datacenter, POLL_INTERVAL, wait_until},
     layout::Dev,
 };
-use crate::cli::{
-    files,
-    intention::{CreateArgs, IntentionCommand, PairArgs},
-    output::{Format, Output},
-};
+use crate::cli::intention::{CreateArgs, IntentionCommand, PairArgs};
 
 /// A sample service and the identity and serial number of its certificate.
 struct SampleService {

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use carrack_api::socket::{EndpointResource, OVERPROVISIONING_PERCENT};
+use carrack_agent_api::socket::{EndpointResource, OVERPROVISIONING_PERCENT};
 use carrack_base::address::Address;
 use serde_json::{Value, json};
 

@@ -8,6 +8,7 @@ use carrack_authority::{
     spiffe::{Name, SpiffeError},
     text::redacted::Redacted,
 };
+use carrack_cli::{client::Client, error::CliError, process::block_on};
 use carrack_client::{
     catalog::QueryEntry,
     endpoints::{EXPLAIN_QUERY, LIST_QUERIES, READ_AGENT_SELF},
@@ -15,7 +16,6 @@ use carrack_client::{
 use carrack_proxy::{Upstream, UpstreamTarget};
 
 use super::upstreams::ResolvedUpstream;
-use crate::cli::{block_on, client::Client, error::CliError};
 
 /// The queries of one datacenter that the user's token may read.
 #[derive(Default)]

@@ -4,15 +4,15 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_base::local_sockets::UnixSockets;
+use carrack_cli::{
+    error::CliError,
+    namespace::NamespaceSelection,
+    output::{Output, visible},
+    process::block_on,
+};
 use carrack_proxy::{SidecarSettings, read_sidecar};
 
 use super::{BootstrapArgs, Protocol};
-use crate::cli::{
-    access::namespace::scope::NamespaceSelection,
-    block_on,
-    error::CliError,
-    output::{Output, visible},
-};
 
 impl BootstrapArgs {
     /// Returns the arguments that are equivalent to `--sidecar-for`, or a copy without that flag.

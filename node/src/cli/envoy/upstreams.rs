@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use carrack_api::socket::{EndpointResource, ROOTS};
+use carrack_agent_api::socket::{EndpointResource, ROOTS};
 use carrack_authority::spiffe::{Name, TrustDomain};
+use carrack_cli::{error::CliError, proxy::mesh_args::sni_error};
 use carrack_proxy::{GATEWAY_HANDSHAKES_MAX, RemoteGroup, Remotes, Upstream, UpstreamTarget};
 use serde_json::{Value, json};
 
@@ -14,7 +15,6 @@ use super::{
     health_checks::add_health_checks,
     listener, secret, tcp_proxy, tls,
 };
-use crate::cli::{error::CliError, proxy::mesh_args::sni_error};
 
 /// An upstream whose target is a service or a SPIFFE ID, but not a prepared query.
 pub(super) struct ResolvedUpstream {

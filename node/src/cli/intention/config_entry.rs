@@ -6,16 +6,15 @@ use carrack_authority::{
     access::acl::hcl::{self, Item, SpannedText},
     text::redacted::Redacted,
 };
-use carrack_client::{endpoints::WRITE_CONFIG_ENTRY, intention::SERVICE_INTENTIONS};
-use serde_json::{Map, Value, json};
-
-use crate::cli::{
-    access::namespace::scope::ServiceNameFormat,
+use carrack_cli::{
     client::Client,
     error::CliError,
     files,
+    namespace::ServiceNameFormat,
     output::{Format, Output, visible},
 };
+use carrack_client::{endpoints::WRITE_CONFIG_ENTRY, intention::SERVICE_INTENTIONS};
+use serde_json::{Map, Value, json};
 
 /// The fields that hold lists. A single HCL block with one of these names becomes a one-element list.
 const LISTS: [&str; 4] = ["sources", "permissions", "header", "methods"];

@@ -1,17 +1,16 @@
 //! `carrack diagnose`: shows why a connection between two services fails.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     Preserved,
     diagnosis::{Diagnosis, Finding, FindingStatus},
     endpoints::DIAGNOSE_CONNECTION,
 };
 use clap::Args;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 /// The arguments of `carrack diagnose`.
 #[derive(Clone, Debug, Args)]

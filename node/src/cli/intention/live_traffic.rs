@@ -6,19 +6,18 @@ use std::{
 };
 
 use carrack_authority::spiffe::Name;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::ServiceNameFormat,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     Preserved,
     endpoints::READ_LIVE_TRAFFIC,
     live_traffic::{LiveEdge, LiveTraffic, TrafficPeer},
 };
 use tokio::time::sleep;
-
-use crate::cli::{
-    access::namespace::scope::ServiceNameFormat,
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 /// The servers' figures are up to 13 s old, so the screen's are at most 15 s old.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);

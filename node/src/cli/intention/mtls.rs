@@ -1,17 +1,16 @@
 //! `carrack mtls status`: shows what strict mode would refuse in a Kubernetes namespace, and how to allow it.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
 use carrack_client::{
     Preserved,
     endpoints::LIST_MTLS_STATUSES,
     mtls::{MtlsStatus, RefusedTraffic},
 };
 use clap::{Args, Subcommand};
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output, visible},
-};
 
 const LIST_POD_ADDRESSES: &str = "kubectl get pods --all-namespaces --output 'custom-columns=:metadata.namespace,:metadata.name,:status.podIPs[*].ip'";
 

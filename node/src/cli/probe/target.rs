@@ -3,8 +3,7 @@
 use std::fmt;
 
 use carrack_authority::spiffe::Name;
-
-use crate::cli::{access::namespace::scope::ServiceArg, client::connection::normalize_address, error::CliError};
+use carrack_cli::{client::connection::normalize_address, error::CliError, namespace::ServiceArg};
 
 /// Maximum number of workloads. Every workload connects to every other, and this limit keeps a round under two seconds.
 pub const WORKLOADS_MAX: usize = 16;

@@ -9,8 +9,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use carrack_api::http::response::CONTENT_HASH;
 use carrack_base::system::SystemClock;
+use carrack_cli::client::connection::Connection;
+use carrack_http::response::CONTENT_HASH;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,
@@ -20,7 +21,6 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::cli::client::connection::Connection;
 
 /// How long a test waits for a condition on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -119,7 +119,7 @@ impl Agent {
 }
 
 fn hash_of(value: &Value) -> String {
-    carrack_api::http::response::content_hash([value.to_string().as_bytes()])
+    carrack_http::response::content_hash([value.to_string().as_bytes()])
 }
 
 async fn roots_of(State(agent): State<Agent>, Query(query): Query<HashQuery>) -> Response {

@@ -5,11 +5,11 @@ use std::{
     time::Duration,
 };
 
+use carrack_cli::output::visible;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::ProbeResults;
-use crate::cli::output::visible;
 
 /// Minimum window over which the handshake rate is computed.
 const RATE_WINDOW: Duration = Duration::from_secs(1);

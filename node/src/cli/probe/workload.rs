@@ -5,9 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::TrustDomain;
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
-    tls::workload::Workload,
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
+    tls::{identity::ServerCredential, workload::Workload},
 };
+use carrack_cli::client::{BLOCKING_WAIT, Client};
 use carrack_client::{
     Request,
     ca::{AgentLeaf, RootsResponse},
@@ -19,7 +20,6 @@ use serde::de::DeserializeOwned;
 use tokio::{task::JoinSet, time::sleep};
 
 use super::Target;
-use crate::cli::client::{BLOCKING_WAIT, Client};
 
 /// Delay between queries. It bounds the request rate if an agent's responses never block.
 const PAUSE: Duration = Duration::from_millis(20);

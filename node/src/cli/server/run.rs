@@ -1,41 +1,34 @@
-//! Runs the long-lived commands in this process: `carrack server`, `agent`, `proxy`, `gateway` and `dev`.
+//! Runs the long-lived commands in this process: `carrack server`, `gateway` and `dev`.
 
-mod agent;
 mod ignored_settings;
-mod sidecar;
 
 use std::{
     io::{IsTerminal, Write},
-    net::SocketAddr,
-    num::NonZeroU8,
     sync::Arc,
     time::Duration,
 };
 
-use carrack_authority::spiffe::Name;
 use carrack_base::{
-    config::{Config, LogFormat, LogSettings, Source, log_level},
+    config::{Config, LogFormat, LogSettings, Source},
+    data_directory::DataDirectoryError,
     open_files::OpenFileLimit,
-    telemetry::{hardening::harden_process, logs},
+    telemetry::hardening::harden_process,
 };
-use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts};
-use carrack_server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown};
-use carrack_startup::{GatewayOptions, MonitoringServer, RunningGateway, Server, StartError, StartMode};
-use indicatif::ProgressBar;
-use tokio::time::timeout;
-
-pub(in crate::cli) use self::{agent::agent, sidecar::sidecar};
-use super::{
-    DevArgs, ServerArgs,
+use carrack_cli::{
+    error::{CliError, storage_advice},
+    output::visible,
+    process::{runtime, setup, start_logs},
     signals::{ConfigReloader, ReloadSignal, ShutdownSignals},
     systemd,
 };
-use crate::cli::{
-    dev,
-    dev::{DevOptions, Progress},
-    error::CliError,
-    output::visible,
-};
+use carrack_ports::error_chain::find_cause;
+use carrack_server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown};
+use carrack_startup::{GatewayOptions, RunningGateway, Server, StartError, StartMode};
+use indicatif::ProgressBar;
+use tokio::time::timeout;
+
+use super::{DevArgs, ServerArgs};
+use crate::cli::dev::{self, DevOptions, Progress};
 
 /// How long the first server waits for its datacenter to initialize before it logs the errors. Initialization continues
 /// afterwards.
@@ -68,15 +61,16 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
             .then(|| loaded.config.advertise.raft.host.clone());
         let creates_datacenter = matches!(start, StartMode::Bootstrap | StartMode::BootstrapSecondary(_))
             || loaded.config.formation.expected_servers.is_some();
-        let started = start_server(loaded.config.clone(), start, ports, &mut shutdown).await?;
+        let started = start_server(loaded.config.clone(), start, ports, &mut shutdown).await.map_err(start_failure)?;
         let Some(server) = started else { return Ok(()) };
 
         let data = &server.context().data_directory;
-        match derived_address {
-            Some(address) => data.remember_address(&address).map_err(StartError::Data)?,
-            None if loaded.is_explicitly_set("advertise.address") => data.forget_address().map_err(StartError::Data)?,
-            None => {}
-        }
+        let stored = match derived_address {
+            Some(address) => data.remember_address(&address),
+            None if loaded.is_explicitly_set("advertise.address") => data.forget_address(),
+            None => Ok(()),
+        };
+        stored.map_err(|error| start_failure(error.into()))?;
 
         let warnings = tokio::spawn(ignored_settings::warn(loaded, server.context().clone(), creates_datacenter));
         if is_first_server {
@@ -122,46 +116,14 @@ async fn start_server(
     }
 }
 
-/// Runs a service's sidecar proxy until SIGINT or SIGTERM.
-pub(crate) fn proxy(
-    options: &ProxyOptions,
-    monitoring_address: Option<SocketAddr>,
-    drain_timeout: Duration,
-    threads: Option<NonZeroU8>,
-    on_ready: &mut (dyn FnMut(&Name) -> std::io::Result<()> + Send),
-) -> Result<(), CliError> {
-    start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
-    harden_process();
-    OpenFileLimit::raise();
-
-    let runtime = runtime_with_threads(threads)?;
-    let result = runtime.block_on(async {
-        // The proxy has nothing to reload, but SIGHUP must not terminate it.
-        let _reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
-        let mut shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
-
-        let mut proxy = Proxy::new(options.clone(), ProxyPorts::for_host());
-        let _monitoring =
-            MonitoringServer::start(monitoring_address, proxy.monitoring_router()).await.map_err(CliError::Proxy)?;
-        let service = tokio::select! {
-            started = proxy.start() => started.map_err(CliError::Proxy)?,
-            () = shutdown.recv() => return Ok(()),
-        };
-        let written = on_ready(&service);
-
-        shutdown.recv().await;
-        tracing::info!("stopping");
-        tokio::select! {
-            () = proxy.drain(drain_timeout) => {}
-            () = shutdown.recv_interrupt() => {}
-        }
-
-        written.map_err(|source| setup("standard output", source))
-    });
-
-    // Dropping the runtime would wait for a DNS lookup that hangs.
-    runtime.shutdown_background();
-    result
+fn start_failure(error: StartError) -> CliError {
+    let cause = match &error {
+        StartError::Data(DataDirectoryError::Io { source, .. }) => Some(source),
+        StartError::Keys { .. } | StartError::Open(_) | StartError::OwnKeys(_) => find_cause(&error),
+        _ => None,
+    };
+    let next = cause.and_then(storage_advice);
+    CliError::Failed { what: "the server failed to start".into(), next, source: Some(error.into()) }
 }
 
 /// Runs a gateway until SIGINT or SIGTERM.
@@ -179,7 +141,7 @@ pub(crate) fn gateway(
         systemd::start_watchdog();
 
         let gateway = tokio::select! {
-            started = RunningGateway::start(options) => started?,
+            started = RunningGateway::start(options) => started.map_err(|error| CliError::other(error, None))?,
             () = shutdown.recv() => return Ok(()),
         };
 
@@ -209,32 +171,8 @@ pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Resul
     };
     let mut progress: Box<dyn Progress> =
         if std::io::stderr().is_terminal() { Box::new(Spinner(None)) } else { Box::new(LineProgress) };
-    Ok(runtime()?.block_on(dev::run(options, &mut *progress, output))?)
-}
-
-pub(crate) fn start_logs(settings: &LogSettings) -> Result<(), CliError> {
-    let variable = std::env::var(logs::FILTER_VARIABLE).ok();
-    let variable = variable.map(|text| log_level(&text).unwrap_or(text));
-    logs::init(settings, variable.as_deref())
-        .map_err(|source| CliError::Setup { what: "logging", source: source.into() })
-}
-
-fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
-    runtime_with_threads(None)
-}
-
-/// `None` starts one worker thread per CPU.
-fn runtime_with_threads(threads: Option<NonZeroU8>) -> Result<tokio::runtime::Runtime, CliError> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if let Some(threads) = threads {
-        builder.worker_threads(threads.get().into());
-    }
-
-    builder.enable_all().thread_name("carrack").build().map_err(|source| setup("the async runtime", source))
-}
-
-fn setup(what: &'static str, source: std::io::Error) -> CliError {
-    CliError::Setup { what, source: source.into() }
+    let result = runtime()?.block_on(dev::run(options, &mut *progress, output));
+    result.map_err(|error| CliError::failed("the development environment failed", error))
 }
 
 async fn wait_for_bootstrap(server: &Server) {
@@ -311,4 +249,28 @@ impl Progress for LineProgress {
 /// Writes a progress line to standard error. Write errors are ignored, because progress is only informational.
 fn write_line(text: &str) {
     drop(writeln!(std::io::stderr(), "{}", visible(text)));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use carrack_agent_api::agent::AgentStartError;
+
+    use super::*;
+
+    #[test]
+    fn each_storage_failure_has_its_own_advice() {
+        for (kind, advice) in [
+            (io::ErrorKind::PermissionDenied, "chown -R"),
+            (io::ErrorKind::StorageFull, "the disk is full"),
+            (io::ErrorKind::ReadOnlyFilesystem, "mount the volume writable"),
+        ] {
+            let failure = || DataDirectoryError::Io { what: "write", path: "data".into(), source: kind.into() };
+            let agent = AgentStartError::Directory(failure().into());
+            for error in [start_failure(StartError::Data(failure())), agent.into()] {
+                assert!(error.report().contains(advice), "{}", error.report());
+            }
+        }
+    }
 }

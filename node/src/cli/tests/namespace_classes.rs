@@ -244,7 +244,7 @@ fn every_command_has_the_expected_namespace_class() {
         for row in rows {
             let cli = Cli::try_parse_from([vec!["carrack"], words(row)].concat());
             let cli = cli.unwrap_or_else(|error| panic!("{row}: {error}"));
-            assert_eq!(NamespaceClass::for_command(&cli.command), class, "{row}");
+            assert_eq!(crate::cli::access::namespace::class::for_command(&cli.command), class, "{row}");
         }
     }
 }

@@ -63,7 +63,13 @@ fn a_login_does_not_read_the_token_file_that_it_is_about_to_create() {
     let arguments = ["carrack", "login", "--method", "ci", "--bearer-token-file", &bearer, "--token-sink-file", &sink];
     let environment = [("CARRACK_HTTP_ADDR", server.address.clone()), ("CONSUL_HTTP_TOKEN_FILE", sink.clone())];
     let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
-    let code = crate::cli::run(arguments.map(Into::into), &environment, &mut Vec::new(), &mut Vec::new(), false);
+    let code = carrack_cli::program::run::<crate::cli::Cli>(
+        arguments.map(Into::into),
+        &environment,
+        &mut Vec::new(),
+        &mut Vec::new(),
+        false,
+    );
 
     assert_eq!(code, ExitCode::SUCCESS);
     assert_eq!(std::fs::read_to_string(&sink).expect("the token is saved").trim(), "new");

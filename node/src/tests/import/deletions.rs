@@ -4,17 +4,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use axum::{Router, extract::Request, http::StatusCode};
 use carrack_authority::access::acl::PolicyId;
+use carrack_cli::client::{Client, connection::Connection};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{IMPORT, export, id, import, jwt_method, plan, policy, token};
-use crate::{
-    cli::{
-        client::{Client, connection::Connection},
-        cluster::import::consul_api,
-    },
-    tests::datacenter::Datacenter,
-};
+use crate::{cli::cluster::import::consul_api, tests::datacenter::Datacenter};
 
 /// Returns three objects of most kinds, so that the loss of one is not a mass deletion.
 fn objects() -> Value {

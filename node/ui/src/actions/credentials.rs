@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::{
     acl::{Link, ServiceIdentityEntry, TokenEntry, TokenRequest},
     acme::{AcmeCredentialEntry, AcmeCredentialRequest, NewAcmeCredential},
@@ -15,7 +16,7 @@ use carrack_client::{
         CREATE_ACME_CREDENTIAL, CREATE_TOKEN, DELETE_ACME_CREDENTIAL, DELETE_TOKEN, LIST_ACME_CREDENTIALS, LIST_TOKENS,
     },
 };
-use carrack_server::service::{acme::idempotent_id, parse_namespace, parse_service, parse_uuid};
+use carrack_server::service::{acme::idempotent_id, parse_namespace, parse_service};
 use serde_json::{Value, json};
 use uuid::Uuid;
 

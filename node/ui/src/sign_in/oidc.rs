@@ -10,11 +10,11 @@ use axum::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::{
     endpoints::{OIDC_AUTH_URL, OIDC_CALLBACK, SIGN_IN},
     oidc::{AuthUrl, AuthUrlRequest, CallbackRequest, SignInToken, namespace_choices},
 };
-use carrack_server::service::parse_uuid;
 use serde_json::json;
 
 use super::{FORM, NextPage, delete_token, form, form_returning_to, random_nonce, requested_page};

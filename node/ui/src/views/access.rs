@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 
 use axum::{http::StatusCode, response::Response};
 use carrack_authority::{access::acl::AccessorId, time::Timestamp};
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::{
     acl::TokenEntry,
     endpoints::{
         LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_NAMESPACES, LIST_POLICIES, LIST_ROLES, LIST_TOKENS, READ_POLICY,
     },
 };
-use carrack_server::{audit::record::parse_time, service::parse_uuid};
+use carrack_server::audit::record::parse_time;
 use serde_json::{json, value::RawValue};
 
 use super::paginate;

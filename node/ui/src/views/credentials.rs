@@ -1,8 +1,9 @@
 //! The form for a new token, and the list of ACME credentials with the form for a new one.
 
 use axum::response::Response;
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::endpoints::{LIST_ACME_CREDENTIALS, LIST_POLICIES, LIST_ROLES};
-use carrack_server::service::{parse_uuid, random_uuid};
+use carrack_server::service::random_uuid;
 use serde_json::json;
 use uuid::Uuid;
 

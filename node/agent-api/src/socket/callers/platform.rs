@@ -4,18 +4,17 @@ use std::{path::Path, time::Duration};
 
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use carrack_authority::cluster::agent::SIDECAR_META_KEY;
-use carrack_base::input_file::read_text;
+use carrack_base::{identifiers::parse_uuid, input_file::read_text, jwt::platform_token::TOKEN_BYTES_MAX};
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
-use carrack_server::{
-    federation::forwarding::{ForwardedRequest, ForwardedResponse},
-    service::parse_uuid,
+use carrack_http::{
+    error::HttpError,
+    forwarding::message::{ForwardedRequest, ForwardedResponse},
 };
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{Callers, IdentityError, LOGIN_TIMEOUT};
-use crate::http::{agent_api::forwarded_request::send_to_server, error::HttpError};
+use crate::http::forwarded_request::send_to_server;
 
 /// The reason why a login with the platform's token has failed.
 pub(super) enum LoginFailure {

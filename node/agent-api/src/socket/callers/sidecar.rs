@@ -7,8 +7,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_agent::stored_login::LoginFile;
 use carrack_authority::id::Digest;
-use carrack_base::{local_sockets::Caller, log};
-use carrack_integrations::auth::kubernetes::{has_expired, settings::TIMEOUT_MAX};
+use carrack_base::{
+    jwt::platform_token::{REVIEW_TIMEOUT_MAX, has_expired},
+    local_sockets::Caller,
+    log,
+};
 use carrack_ports::Entropy;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -27,7 +30,7 @@ const REFUSAL_REPORTED_AFTER: Duration = Duration::from_secs(10);
 /// the token within its sync period of a minute.
 const EXPIRED_TOKEN_GRACE: Duration = Duration::from_secs(120);
 /// Outlasts a server's longest wait for Kubernetes, so that the agent learns of the outage.
-const OUTAGE_LOGIN_TIMEOUT: Duration = TIMEOUT_MAX.saturating_add(Duration::from_secs(5));
+const OUTAGE_LOGIN_TIMEOUT: Duration = REVIEW_TIMEOUT_MAX.saturating_add(Duration::from_secs(5));
 
 pub(super) struct SidecarLogin {
     method: String,

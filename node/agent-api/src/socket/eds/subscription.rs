@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, future::poll_fn, task::Poll};
 
 use carrack_authority::catalog::{Endpoint, PublishedEndpoints};
+use carrack_http::rpcs::RpcStream;
 use carrack_proto::{
     convert::envoy::pack_any,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse},
@@ -14,7 +15,7 @@ use futures::StreamExt;
 use tonic::Status;
 
 use super::resources::{EndpointResource, load_assignment};
-use crate::{rpcs::RpcStream, socket::xds::ResourceType};
+use crate::socket::xds::ResourceType;
 
 const LOAD_ASSIGNMENT: ResourceType =
     ResourceType { url: "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment", plural: "services" };

@@ -114,7 +114,13 @@ pub(super) fn require_single_page(page: InstancePage) -> Result<InstancePage, St
 }
 
 /// Keeps only the traffic to services whose certificates the agent holds. Operators derive intentions from the traffic.
-pub(super) fn retain_own_traffic(state: &State, agent: &Name, flows: &mut Vec<TrafficObservation>) {
+pub(super) fn retain_own_traffic(
+    state: &State,
+    agent: &Name,
+    flows: &mut Vec<TrafficObservation>,
+    dropped_namespaces: &mut Vec<String>,
+) {
     let services = state.issuance().log().services_of_agent(agent);
     flows.retain(|flow| services.contains(&flow.destination));
+    dropped_namespaces.retain(|namespace| services.iter().any(|service| service.namespace() == namespace));
 }

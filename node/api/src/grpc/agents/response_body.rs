@@ -12,6 +12,7 @@ use std::{
 use axum::http::{self, HeaderMap};
 use bytes::Bytes;
 use carrack_authority::id::Revision;
+use carrack_http::rpcs::RpcStream;
 use carrack_proto::{
     agent::FollowResponse,
     codec::{BATCH_BYTES_MAX, write_message_start},
@@ -20,8 +21,6 @@ use futures::{StreamExt, stream};
 use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
 use tonic::{Response, Status};
-
-use crate::rpcs::RpcStream;
 
 /// A shared update up to this size is copied, which is cheaper than a separate frame.
 const COPIED_BYTES_MAX: usize = 1024;

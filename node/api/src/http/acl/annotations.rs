@@ -6,10 +6,11 @@ use carrack_authority::{
     id::Revision,
     spiffe::DEFAULT_NAMESPACE,
 };
+use carrack_http::error::HttpError;
 use carrack_raft::ProposalResult;
 use carrack_server::service::acl::written_form::DEFAULT_PARTITION;
 
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::request::context::RequestContext;
 
 /// Writes an ACL object with its annotations.
 pub(crate) async fn propose(

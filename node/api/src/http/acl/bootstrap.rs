@@ -15,17 +15,14 @@ use carrack_client::{
     acl::{BootstrapRequest, TokenEntry},
     value::Secret,
 };
+use carrack_http::{error::HttpError, request::dns_rebinding::is_loopback, response::Reply};
 use carrack_ports::error_chain::format_chain;
 use carrack_server::service::{acl::tokens::chosen_uuid, random_uuid};
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
 use super::tokens;
-use crate::http::{
-    error::HttpError,
-    request::{context::RequestContext, dns_rebinding::is_loopback},
-    response::Reply,
-};
+use crate::http::request::context::RequestContext;
 
 /// `PUT /v1/acl/bootstrap`
 pub(crate) async fn bootstrap(request: RequestContext, body: BootstrapRequest) -> Reply<TokenEntry> {

@@ -1,9 +1,10 @@
 //! The handler that finds people. `service::people::offboarding` calls it in every secondary.
 
 use carrack_client::acl::PeopleSearch;
+use carrack_http::response::Reply;
 use carrack_server::service::people::{self, Detail};
 
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/carrack/acl/people`
 pub(crate) async fn search(request: RequestContext) -> Reply<PeopleSearch> {

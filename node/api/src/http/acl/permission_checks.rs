@@ -3,9 +3,10 @@
 
 use carrack_authority::{access::acl::rules::Resource, spiffe::Name, text::redacted::Redacted};
 use carrack_client::acl::{PermissionCheck, PermissionCheckResult};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::acl::links::namespace;
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// The maximum number of checks in one request, which matches Consul's limit.
 const CHECKS_MAX: usize = 64;

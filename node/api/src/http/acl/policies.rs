@@ -11,6 +11,7 @@ use carrack_authority::{
     text::{redacted::Redacted, stable_text::ACL_NOT_FOUND},
 };
 use carrack_client::acl::{PolicyEntry, PolicyRequest};
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
 use carrack_server::service::{
     acl::{
         entries::{policy_entry, policy_list_entry},
@@ -22,12 +23,7 @@ use carrack_server::service::{
 
 use crate::http::{
     acl::annotations,
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-    response::Reply,
+    request::context::{RequestContext, StateView},
 };
 
 /// `GET /v1/acl/policies`

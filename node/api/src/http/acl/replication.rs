@@ -2,8 +2,9 @@
 
 use carrack_authority::{federation::Table, time::Timestamp};
 use carrack_client::acl::AclReplicationStatus;
+use carrack_http::response::Reply;
 
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// Go's zero time, which Consul reports for an event that never happened.
 const NEVER: &str = "0001-01-01T00:00:00Z";

@@ -11,6 +11,7 @@ use carrack_authority::{
     text::{redacted::Redacted, stable_text::ACL_NOT_FOUND},
 };
 use carrack_client::acl::{RoleEntry, RoleRequest};
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
 use carrack_server::service::{
     acl::{
         links::{check_role_name, role_named},
@@ -21,12 +22,7 @@ use carrack_server::service::{
 
 use crate::http::{
     acl::annotations,
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-    response::Reply,
+    request::context::{RequestContext, StateView},
 };
 
 /// `GET /v1/acl/roles`

@@ -10,11 +10,12 @@ use carrack_authority::{
     text::redacted::Redacted,
 };
 use carrack_client::acl::{PolicyEntry, PolicyTemplate, TemplateVariables};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::acl::{entries::policy_entry, links::non_empty};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// The placeholder for the name in a template.
 const NAME_PLACEHOLDER: &str = "{{.Name}}";

@@ -7,14 +7,13 @@ use std::{
 };
 
 use carrack_authority::{State, WatchKey, id::Revision};
+use carrack_http::error::HttpError;
 use serde::Serialize;
 use tokio::{
     sync::{Mutex, watch},
     task::yield_now,
     time::{Instant, sleep_until},
 };
-
-use crate::http::error::HttpError;
 
 /// How long a cached list is valid. Tokens also expire without any change to the state.
 const CACHE_TTL: Duration = Duration::from_secs(1);
@@ -79,7 +78,7 @@ impl TokenListCache {
         }
 
         let list = Arc::new(if is_pretty {
-            crate::http::response::to_json(&rows(), true)
+            carrack_http::response::to_json(&rows(), true)
         } else {
             serialize_in_chunks(&rows()).await
         }?);
@@ -95,7 +94,7 @@ impl TokenListCache {
 async fn serialize_in_chunks<R: Serialize>(rows: &[R]) -> Result<Vec<u8>, HttpError> {
     let mut list = vec![b'['];
     for chunk in rows.chunks(ROWS_PER_CHUNK) {
-        let json = crate::http::response::to_json(&chunk, false)?;
+        let json = carrack_http::response::to_json(&chunk, false)?;
         if list.len() > 1 {
             list.push(b',');
         }

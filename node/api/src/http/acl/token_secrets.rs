@@ -4,18 +4,19 @@ use carrack_authority::{
     Command, State,
     access::acl::{Token, annotations::AclObjectId, secrets::TokenSecretKey, token::secret_digest},
 };
-use carrack_base::keys::token_secrets::{KEY_BYTES, TokenCipherError};
+use carrack_base::keys::token_secrets::TokenCipherError;
 use carrack_client::acl::TokenSecretsSetting;
-use carrack_integrations::provider::SealRecipients;
-use carrack_ports::error_chain::format_chain;
-use carrack_server::service::{ServiceError, acl::token_secrets::cipher, random_uuid};
+use carrack_http::{error::HttpError, response::Reply};
+use carrack_server::{
+    http_error::map_propose_error,
+    keys::TokenSecretKeys,
+    service::{ServiceError, random_uuid},
+};
 use uuid::Uuid;
-use zeroize::Zeroizing;
 
 use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView, map_propose_error},
-    response::Reply,
+    request::context::{RequestContext, StateView},
+    routes::keys::KeyedRequest,
 };
 
 /// `GET /v1/carrack/acl/token-secrets`
@@ -25,7 +26,10 @@ pub(crate) async fn read_setting(request: RequestContext) -> Reply<TokenSecretsS
 }
 
 /// `PUT /v1/carrack/acl/token-secrets`
-pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSetting) -> Reply<TokenSecretsSetting> {
+pub(crate) async fn write_setting(
+    request: KeyedRequest<TokenSecretKeys>,
+    body: TokenSecretsSetting,
+) -> Reply<TokenSecretsSetting> {
     let is_readable =
         body.readable.ok_or_else(|| HttpError::BadRequest("Readable is required: set it to true or false".into()))?;
 
@@ -40,22 +44,15 @@ pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSet
     request.json(&TokenSecretsSetting { readable: Some(is_readable) })
 }
 
-fn generate_key(request: &RequestContext, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
+fn generate_key(request: &KeyedRequest<TokenSecretKeys>, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
     let context = &request.api_state.context;
-    let mut key = Zeroizing::new([0; KEY_BYTES]);
-    context.entropy.fill(&mut *key);
-
-    let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
-    let sealed = context
-        .builtin_provider
-        .seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
-    let sealed = sealed.map_err(|error| HttpError::Internal(format_chain(&error)))?;
-    Ok(Box::new(TokenSecretKey { id: random_uuid(&request.api_state.context), sealed, modified: Default::default() }))
+    let sealed = request.keys.generate(state, &*context.entropy)?;
+    Ok(Box::new(TokenSecretKey { id: random_uuid(context), sealed, modified: Default::default() }))
 }
 
 /// Returns a token's secret if it is stored and the caller may write the token. The audit log records the disclosure.
 pub(crate) async fn disclose(
-    request: &RequestContext,
+    request: &KeyedRequest<TokenSecretKeys>,
     view: &StateView,
     token: &Token,
 ) -> Result<Option<Uuid>, HttpError> {
@@ -71,7 +68,7 @@ pub(crate) async fn disclose(
     };
 
     let secret =
-        cipher(context, state)?.ok_or(TokenCipherError).and_then(|cipher| cipher.decrypt(token.accessor, &stored));
+        request.keys.cipher(state)?.ok_or(TokenCipherError).and_then(|cipher| cipher.decrypt(token.accessor, &stored));
     let secret = secret.map_err(ServiceError::from)?;
     // Replication can replace a token with another one that has the same accessor ID.
     if secret_digest(&secret) != token.secret {

@@ -22,28 +22,31 @@ use carrack_client::{
     acl::{CloneTokenRequest, TokenDetails, TokenEntry, TokenRequest},
     cluster::EmptyRequest,
 };
+use carrack_http::{
+    error::HttpError,
+    request::permission::RequiredPermission,
+    response::{Reply, ResponseBuilder},
+};
 use carrack_integrations::auth::kubernetes::account::Account;
-use carrack_server::service::{
-    Session,
-    acl::{
-        entries::{anonymous_token_entry, policy_exists, token_entry, with_secret},
-        token_secrets::{cipher, encrypt},
-        tokens::TokenDraft,
-        written_form,
+use carrack_server::{
+    keys::TokenSecretKeys,
+    service::{
+        Session,
+        acl::{
+            entries::{anonymous_token_entry, policy_exists, token_entry, with_secret},
+            tokens::{TokenDraft, encrypt},
+            written_form,
+        },
+        parse_id, random_uuid,
     },
-    parse_id, random_uuid,
 };
 use uuid::Uuid;
 
 use super::{expanded_token::expand, token_secrets};
 use crate::http::{
     acl::annotations,
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-    response::{Reply, ResponseBuilder},
+    request::context::{RequestContext, StateView},
+    routes::keys::KeyedRequest,
 };
 
 /// The error message for an unknown accessor id. It omits the id, because users sometimes paste a secret in its place.
@@ -114,7 +117,7 @@ impl AsRef<[u8]> for SharedTokenList {
 }
 
 /// `GET /v1/acl/token/<accessor>`
-pub(crate) async fn read(request: RequestContext) -> Reply<TokenDetails> {
+pub(crate) async fn read(request: KeyedRequest<TokenSecretKeys>) -> Reply<TokenDetails> {
     let accessor = accessor(&request)?;
     let is_expanded = request.parameters.flag("expanded")?;
     let keys = [WatchKey::Token(accessor), WatchKey::Policies];
@@ -151,7 +154,7 @@ pub(crate) async fn read_own(request: RequestContext) -> Reply<TokenEntry> {
 const GLOBAL_TOKEN: &str = "a global token (one that is not `Local` and is valid in every datacenter)";
 
 /// `PUT /v1/acl/token`
-pub(crate) async fn create(request: RequestContext, body: TokenRequest) -> Reply<TokenEntry> {
+pub(crate) async fn create(request: KeyedRequest<TokenSecretKeys>, body: TokenRequest) -> Reply<TokenEntry> {
     let draft = TokenDraft::new(body)?;
     let view = request.committed_view().await?;
     if draft.is_local != Some(true) {
@@ -169,7 +172,7 @@ pub(crate) async fn create(request: RequestContext, body: TokenRequest) -> Reply
 }
 
 /// `PUT /v1/acl/token/<accessor>/clone`
-pub(crate) async fn clone(request: RequestContext, body: CloneTokenRequest) -> Reply<TokenEntry> {
+pub(crate) async fn clone(request: KeyedRequest<TokenSecretKeys>, body: CloneTokenRequest) -> Reply<TokenEntry> {
     let view = request.committed_view().await?;
     let former = find_token(&view, accessor(&request)?, request.now(), true)?;
     if former.is_anonymous() {
@@ -254,14 +257,14 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
 
 /// Creates the token, and returns it with its secret.
 async fn create_and_respond(
-    request: &RequestContext,
+    request: &KeyedRequest<TokenSecretKeys>,
     view: &StateView,
     token: Token,
     form: WrittenForm,
     secret: &Uuid,
 ) -> Reply<TokenEntry> {
     let context = &request.api_state.context;
-    let cipher = cipher(context, view.state())?;
+    let cipher = request.keys.cipher(view.state())?;
     let encrypted = encrypt(context, cipher.as_ref(), token.accessor, secret)?;
     let index = commit_new(request, &token, Annotations { form, secret: encrypted }).await?;
     new_token_response(request, token, secret, index).await

@@ -2,13 +2,13 @@
 
 use carrack_authority::{Command, access::acl::AccessorId};
 use carrack_client::acme::{AcmeCredentialEntry, AcmeCredentialRequest, NewAcmeCredential};
-use carrack_server::service::{acme, parse_id, parse_namespace, parse_service};
-
-use crate::http::{
-    error::HttpError,
-    request::{authorization::RequiredPermission, context::RequestContext},
-    response::Reply,
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
+use carrack_server::{
+    keys::AcmeKey,
+    service::{acme, parse_id, parse_namespace, parse_service},
 };
+
+use crate::http::{request::context::RequestContext, routes::keys::KeyedRequest};
 
 /// `GET /v1/carrack/acme/credentials`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AcmeCredentialEntry>> {
@@ -27,7 +27,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AcmeCredentialEnt
 }
 
 /// `PUT /v1/carrack/acme/credential`
-pub(crate) async fn create(request: RequestContext, body: AcmeCredentialRequest) -> Reply<NewAcmeCredential> {
+pub(crate) async fn create(request: KeyedRequest<AcmeKey>, body: AcmeCredentialRequest) -> Reply<NewAcmeCredential> {
     let missing = || HttpError::BadRequest("Service is missing: set it to the name of a service".into());
     let service = parse_service("Service", &body.service.ok_or_else(missing)?, &request.namespace()?)?;
     let idempotency_key = body.idempotency_key.map(|key| parse_id("IdempotencyKey", &key)).transpose()?;
@@ -35,7 +35,8 @@ pub(crate) async fn create(request: RequestContext, body: AcmeCredentialRequest)
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::AclWrite(&parse_namespace(service.namespace())?), view.state())?;
     let credential =
-        acme::create(&request, service, body.description, body.include_common_name, idempotency_key).await?;
+        acme::create(&*request, &request.keys, service, body.description, body.include_common_name, idempotency_key)
+            .await?;
     Ok(request.json(&credential)?.with_no_store())
 }
 

@@ -3,32 +3,34 @@
 use axum::body::Bytes;
 use carrack_authority::WatchKey;
 use carrack_base::json_body;
-use carrack_client::ca::{CaConfigPlan, CaConfigRequest, CaConfigResponse};
-use carrack_server::service::{
-    Session,
-    ca_config::{self, CaConfigUpdate, ConfigOutcome, lost_keys},
-    rotation::{Mode, post_quantum::CONFIRMATION},
-};
-
-use crate::http::{
+use carrack_client::ca::{CaConfigPlan, CaConfigRequest, CaConfigResponse, RootKeyRequest};
+use carrack_http::{
     error::HttpError,
-    request::context::RequestContext,
     response::{Reply, ResponseBuilder},
 };
+use carrack_server::{
+    keys::RootKeys,
+    service::{
+        ca_config::{self, CaConfigUpdate, ConfigOutcome, lost_keys},
+        rotation::{Mode, post_quantum::CONFIRMATION},
+    },
+};
+
+use crate::http::routes::keys::KeyedRequest;
 
 /// `GET /v1/connect/ca/configuration`
-pub(crate) async fn read(request: RequestContext) -> Reply<CaConfigResponse> {
-    request.read(WatchKey::CaConfig, |view| Ok(ca_config::read(request.server(), view.state()))).await
+pub(crate) async fn read(request: KeyedRequest<RootKeys>) -> Reply<CaConfigResponse> {
+    request.read(WatchKey::CaConfig, |view| Ok(ca_config::read(&request.session(), view.state()))).await
 }
 
 /// `PUT /v1/connect/ca/configuration`. As in Consul, the response to a write has no body.
-pub(crate) async fn write(request: RequestContext, body: CaConfigRequest) -> Reply<Option<CaConfigPlan>> {
+pub(crate) async fn write(request: KeyedRequest<RootKeys>, body: CaConfigRequest) -> Reply<Option<CaConfigPlan>> {
     let update = CaConfigUpdate::new(body)?;
     let parameters = &request.parameters;
     let apply = Mode::Apply { allows_post_quantum: parameters.flag(CONFIRMATION)? };
     let mode = if parameters.flag("plan")? { Mode::Plan } else { apply };
 
-    match ca_config::write_update(&request, &update, parameters.number("cas")?, mode).await? {
+    match ca_config::write_update(&request.session(), &update, parameters.number("cas")?, mode).await? {
         ConfigOutcome::Planned(plan) => request.json(&Some(plan)),
         ConfigOutcome::Applied { rotation, warnings } => {
             let response = ResponseBuilder::empty().with_warnings(&warnings)?;
@@ -46,6 +48,12 @@ pub(crate) fn forwardable_body(body: &[u8]) -> Result<Bytes, HttpError> {
 
 pub(crate) fn refuse_root_key(_body: &[u8]) -> Result<Bytes, HttpError> {
     Err(HttpError::BadRequest(lost_keys::NOT_FORWARDED.into()))
+}
+
+/// `PUT /v1/carrack/ca/root-key`
+pub(crate) async fn restore_key(request: KeyedRequest<RootKeys>, body: RootKeyRequest) -> Reply<bool> {
+    lost_keys::restore(&request.session(), body).await?;
+    request.respond_true()
 }
 
 #[cfg(test)]

@@ -5,19 +5,17 @@ use carrack_client::{
     ca::{DnsDelegation, DnsDelegationRequest, ServiceNamesEntry, ServiceNamesRequest},
     omission::Omission,
 };
+use carrack_http::{
+    error::HttpError,
+    request::permission::RequiredPermission::{self, AclRead, AclWrite, OperatorRead, OperatorWrite},
+    response::Reply,
+};
 use carrack_server::service::{
     parse_namespace,
     service_names::{self, Assigner, NamesUpdate},
 };
 
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission::{self, AclRead, AclWrite, OperatorRead, OperatorWrite},
-        context::{RequestContext, StateView},
-    },
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// Requires the `operator` permission, or else the `administrator` permission in a namespace that has DNS suffixes.
 fn authorize(

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{State, WatchKey, issuance::IssuanceRecord, x509::leaf_name::LeafName};
 use carrack_client::ca::{IssuanceEntry, IssuanceLogPage};
+use carrack_http::response::Reply;
 use tokio::time::Instant;
 
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// The maximum number of records in one response, which is then about 700 KiB.
 const PAGE_RECORDS_MAX: u64 = 1000;

@@ -10,16 +10,14 @@ use carrack_base::{
     log,
 };
 use carrack_client::ca::{JwtKeyEntry, JwtSvidRequest, JwtSvidResponse};
+use carrack_http::{error::HttpError, leaf::map_issue_error, response::Reply};
 use carrack_server::{issuance::service::jwt_svid::SvidRequest, service::parse_service};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::http::{
-    embedded_agent::map_issue_error,
-    error::HttpError,
     intention::authorize::CATCH_UP_TIMEOUT,
     request::context::{RequestContext, StateView, map_read_error},
-    response::Reply,
 };
 
 /// The path of the OpenID Connect discovery document.

@@ -9,28 +9,20 @@ use axum::{
     response::Response,
 };
 use carrack_authority::{access::acl::AccessorId, spiffe::Name, time::Timestamp};
-use carrack_base::log;
+use carrack_base::{identifiers::parse_uuid, log};
 use carrack_client::ca::{BulkRevocationRequest, LeafRevocationRequest, LeafRevocations, UnreachedDatacenter};
+use carrack_http::{error::HttpError, request::parameters::PresentedSecret, response::Reply, serial_number::serial};
 use carrack_server::{
     federation::leaf_revocations::{LeafOwner, LeafSelector},
-    service::{
-        leaf_revocation::{self, CommittedRevocation},
-        parse_uuid,
-    },
+    service::leaf_revocation::{self, CommittedRevocation},
 };
 use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::timeout;
 
-use super::leaves::serial;
 use crate::http::{
-    error::HttpError,
     forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
-    request::{
-        context::{RequestContext, StateView},
-        parameters::PresentedSecret,
-    },
-    response::Reply,
+    request::context::{RequestContext, StateView},
 };
 
 /// How long the revocation of a secondary's own leaf waits for the primary.

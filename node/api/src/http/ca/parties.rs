@@ -1,10 +1,11 @@
 //! Handlers for the parties that changes of trust wait for.
 
 use carrack_client::ca::{PartyDismissalRequest, PartyDismissalResponse, ProgramReportRequest};
+use carrack_http::response::Reply;
 use carrack_server::service::{Session, parties};
 
 use super::crls::{parse_expiry, program_token};
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `PUT /v1/carrack/ca/parties/dismiss`
 pub(crate) async fn dismiss(request: RequestContext, body: PartyDismissalRequest) -> Reply<PartyDismissalResponse> {

@@ -6,12 +6,13 @@ use carrack_authority::{
     Command, State,
     plan::{seal::sealed_records, server_ca::lacks_succession_key},
 };
-use carrack_base::{keys::sealing::Recipient, log};
+use carrack_base::{keys::recipient::Recipient, log};
 use carrack_client::backup::{RecoveryKeyRequest, RecoveryKeyResponse};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::login::method_secret::MethodSecret;
 use tokio::time::{Instant, sleep};
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// How long a replacement waits for the leader to reseal the secrets.
 const RESEAL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,9 +6,10 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::{IssuerRevocationRequest, RevokedIssuerEntry};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::compromise::exposure::key_id;
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/carrack/issuer-revocations`
 pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<RevokedIssuerEntry>> {

@@ -8,8 +8,9 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::SealedRoot;
+use carrack_http::{error::HttpError, response::Reply};
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/carrack/ca/sealed-root`
 pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {

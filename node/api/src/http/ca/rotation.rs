@@ -5,14 +5,18 @@ use carrack_authority::id::Revision;
 use carrack_base::json_body;
 use carrack_client::ca::{
     CaStatus, RootCsrRequest, RootCsrResponse, RootImportRequest, RootImportResponse, RotationControlRequest,
-    RotationOptions, RotationPlan, RotationStartResponse,
+    RotationOptions, RotationPlan, RotationStartResponse, ServerCaRotationRequest, ServerCaRotationResponse,
 };
-use carrack_server::service::{
-    Session, ca_status,
-    rotation::{self, post_quantum::CONFIRMATION, root_csr},
+use carrack_http::{error::HttpError, response::Reply};
+use carrack_server::{
+    keys::{RootKeys, ServerCaKey},
+    service::{
+        Session, ca_status,
+        rotation::{self, post_quantum::CONFIRMATION, root_csr, server_ca},
+    },
 };
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::{request::context::RequestContext, routes::keys::KeyedRequest};
 
 /// `GET /v1/carrack/ca`
 pub(crate) async fn status(request: RequestContext) -> Reply<CaStatus> {
@@ -22,13 +26,13 @@ pub(crate) async fn status(request: RequestContext) -> Reply<CaStatus> {
 }
 
 /// `PUT /v1/carrack/ca/rotation`
-pub(crate) async fn start(request: RequestContext, body: RotationOptions) -> Reply<RotationStartResponse> {
-    let started = rotation::start(&request, body, request.parameters.flag(CONFIRMATION)?).await?;
+pub(crate) async fn start(request: KeyedRequest<RootKeys>, body: RotationOptions) -> Reply<RotationStartResponse> {
+    let started = rotation::start(&request.session(), body, request.parameters.flag(CONFIRMATION)?).await?;
     Ok(request.json(&started)?.with_index(started.id))
 }
 
 /// `GET /v1/carrack/ca/rotation`
-pub(crate) async fn plan(request: RequestContext) -> Reply<RotationPlan> {
+pub(crate) async fn plan(request: KeyedRequest<RootKeys>) -> Reply<RotationPlan> {
     let options = RotationOptions {
         key_type: request.parameters.text("key-type").map(Into::into),
         force_without_cross_signing: request.parameters.flag("without-cross-signing")?,
@@ -38,7 +42,7 @@ pub(crate) async fn plan(request: RequestContext) -> Reply<RotationPlan> {
     };
 
     let view = request.view().await?;
-    Ok(request.json(&rotation::plan(&request, view.state(), options).await?)?.with_freshness(view.freshness))
+    Ok(request.json(&rotation::plan(&request.session(), view.state(), options).await?)?.with_freshness(view.freshness))
 }
 
 /// `PUT /v1/carrack/ca/rotation/{id}`
@@ -65,8 +69,8 @@ pub(crate) async fn discard_root_csr(request: RequestContext) -> Reply<bool> {
 }
 
 /// `PUT /v1/carrack/ca/root-certificate`
-pub(crate) async fn import_root(request: RequestContext, body: RootImportRequest) -> Reply<RootImportResponse> {
-    let imported = root_csr::import(&request, body, request.parameters.flag(CONFIRMATION)?).await?;
+pub(crate) async fn import_root(request: KeyedRequest<RootKeys>, body: RootImportRequest) -> Reply<RootImportResponse> {
+    let imported = root_csr::import(&request.session(), body, request.parameters.flag(CONFIRMATION)?).await?;
     Ok(imported.id.into_iter().fold(request.json(&imported)?, |response, id| response.with_index(id)))
 }
 
@@ -80,4 +84,17 @@ pub(crate) fn forwardable_csr_request(body: &[u8]) -> Result<Bytes, HttpError> {
     let text = "the settings of a CA provider are not forwarded to another datacenter: send the request to a server of \
                 the primary";
     Err(HttpError::BadRequest(text.into()))
+}
+
+/// `PUT /v1/carrack/ca/root-request`
+pub(crate) async fn create_root_csr(request: KeyedRequest<RootKeys>, body: RootCsrRequest) -> Reply<RootCsrResponse> {
+    request.json(&root_csr::create(&request.session(), body).await?)
+}
+
+/// `PUT /v1/carrack/ca/server-ca-rotation`
+pub(crate) async fn rotate_server_ca(
+    request: KeyedRequest<ServerCaKey>,
+    body: ServerCaRotationRequest,
+) -> Reply<ServerCaRotationResponse> {
+    request.json(&server_ca::rotate(&*request, &request.keys, body).await?)
 }

@@ -8,18 +8,15 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::{HaltRequest, SignRequest, SignedCertificate};
-use carrack_server::issuance::service::{
-    DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
-};
+use carrack_http::{error::HttpError, leaf::map_issue_error, response::Reply};
 use carrack_server::{
     context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
     service::{client_hosts::Host, switchover},
 };
 
 use super::roots::bundle_pem;
-use crate::http::{
-    embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext, response::Reply,
-};
+use crate::http::request::context::RequestContext;
 
 /// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
 /// more.

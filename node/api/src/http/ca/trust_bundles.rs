@@ -11,15 +11,12 @@ use carrack_authority::{
 };
 use carrack_base::{jwt::document, log};
 use carrack_client::ca::{BundleRequest, FederatedBundleEntry};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_integrations::auth::endpoint::check_bundle_url;
 use carrack_server::service::{Session, address_warnings};
 use serde_json::Value;
 
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// The path at which other trust domains fetch this trust domain's bundle.
 pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";

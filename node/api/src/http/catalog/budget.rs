@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use carrack_authority::access::acl::AccessorId;
 use carrack_base::limits::{KeyedSemaphore, KeyedSemaphorePermit};
+use carrack_http::error::{HttpError, RETRY_AFTER};
 use tokio::{
     sync::{Mutex, MutexGuard},
     task::yield_now,
     time::{Instant, sleep_until, timeout},
 };
-
-use crate::http::error::{HttpError, RETRY_AFTER};
 
 /// Reads may use one core divided by this value.
 const CORE_SHARE_DIVISOR: u32 = 4;

@@ -2,13 +2,14 @@
 
 use carrack_authority::{WatchKey, catalog::CheckStatus, text::redacted::Redacted};
 use carrack_client::catalog::{HealthCheck, HealthEntry};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::catalog::Lookup;
 
 use super::{
     read::{CatalogRead, ListResponse},
     selection,
 };
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 const ANY_STATE: &str = "any";
 /// No check is ever `unknown`, but Consul's older clients offer that state.

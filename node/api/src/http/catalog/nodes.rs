@@ -2,6 +2,7 @@
 
 use carrack_authority::{WatchKey, spiffe::Name};
 use carrack_client::catalog::{NodeEntry, NodeServiceList, NodeServiceMap};
+use carrack_http::response::Reply;
 use carrack_server::service::catalog::entries::node_entry;
 use serde::Serialize;
 
@@ -9,7 +10,7 @@ use super::{
     read::{CatalogRead, ListResponse},
     selection,
 };
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/catalog/nodes`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<NodeEntry>> {

@@ -3,16 +3,16 @@
 use std::{marker::PhantomData, time::Duration};
 
 use carrack_authority::WatchKey;
+use carrack_http::{
+    error::HttpError,
+    response::{Freshness, Reply, ResponseBuilder, to_json},
+};
 use carrack_server::service::catalog::CatalogReader;
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::{budget::ReadPermit, selection};
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::{Freshness, Reply, ResponseBuilder, to_json},
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// The minimum duration of a blocking query, unless its wait time is shorter. It combines the changes of a busy service
 /// into one response, and does not delay a query that has already waited this long.

@@ -1,9 +1,10 @@
 //! Parses the parts of a request that select instances of the catalog.
 
 use carrack_authority::spiffe::Name;
+use carrack_http::error::HttpError;
 use carrack_server::service::catalog::VisibleInstance;
 
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::request::context::RequestContext;
 
 /// The parameters that would change Consul's result, each with the feature that it needs.
 const UNSUPPORTED_PARAMETERS: [(&str, &str); 3] =

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::WatchKey;
 use carrack_client::catalog::{CatalogEntry, TagsByService};
+use carrack_http::response::Reply;
 use carrack_server::service::catalog::Lookup;
 
 use super::{
     read::{CatalogRead, ListResponse},
     selection,
 };
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/catalog/services`
 pub(crate) async fn list(request: RequestContext) -> Reply<TagsByService> {

@@ -2,10 +2,11 @@
 
 use carrack_authority::WatchKey;
 use carrack_client::catalog::{InstanceSummary, ServiceSummary};
+use carrack_http::response::Reply;
 use carrack_server::service::catalog::summary;
 
 use super::{read::CatalogRead, selection};
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/carrack/services`
 pub(crate) async fn list_services(request: RequestContext) -> Reply<Vec<ServiceSummary>> {

@@ -9,15 +9,18 @@ use axum::{
 };
 use carrack_authority::{State, spiffe::Name, text::stable_text::PERMISSION_DENIED, x509::ServerId};
 use carrack_base::log;
-use carrack_server::{
-    audit::trail::{RequestSource, new_request_id},
-    federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse},
+use carrack_http::{
+    forwarding::{
+        buffered::{CLIENT_ADDRESS, is_forwarded_header},
+        message::{AttestedCaller, ForwardedRequest, ForwardedResponse},
+    },
+    request::source::{RequestSource, new_request_id},
+    response::REQUEST_ID,
 };
 use tower::ServiceExt;
 
-use super::outbound::{CLIENT_ADDRESS, FORWARDED_RESPONSE_BYTES_MAX, is_forwarded_header};
+use super::outbound::FORWARDED_RESPONSE_BYTES_MAX;
 use crate::http::{
-    response::REQUEST_ID,
     routes::{ServerRead, server_read, written_table},
     state::ApiState,
 };

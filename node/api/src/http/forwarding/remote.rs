@@ -11,15 +11,20 @@ use axum::{
 };
 use carrack_authority::{State, access::acl::token::secret_digest, federation::Table};
 use carrack_base::{json_body, log};
+use carrack_http::{
+    error::HttpError,
+    request::{
+        parameters::{Parameters, PresentedSecret},
+        permission::RequiredPermission,
+    },
+};
 use carrack_server::{issuance::service::TOKEN_IS_STALE, service::acl::tokens::TokenDraft};
 
 use super::outbound::{ForwardableRequest, REPLICATION_TIMEOUT, forwards_digest};
 use crate::http::{
-    error::HttpError,
     request::{
-        authorization::{Caller, RequiredPermission},
+        authorization::Caller,
         context::{Route, ServerRead},
-        parameters::{Parameters, PresentedSecret},
     },
     state::ApiState,
 };

@@ -8,6 +8,7 @@ use carrack_authority::{
 };
 use carrack_base::json_body;
 use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::{
     ServiceError,
     intention::{entries::config_entry, parse_entry, warnings},
@@ -18,11 +19,7 @@ use super::{
     reads::omissions,
     writes::{check_writable, map_missing_namespace},
 };
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// `GET /v1/config/service-intentions`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<EntryDraft>> {

@@ -14,18 +14,14 @@ use carrack_client::{
     diagnosis::{Diagnosis, SideSummary},
     endpoints::DIAGNOSE_CONNECTION,
 };
+use carrack_http::{error::HttpError, request::parameters::PresentedSecret, response::Reply};
 use carrack_server::service::diagnosis::{Connection, Diagnoser, RemoteError, Side};
 use tokio::time::timeout;
 
 use super::reads::{http_request, required_source, required_target};
 use crate::http::{
-    error::HttpError,
     forwarding::outbound::{ForwardableRequest, forwards_digest},
-    request::{
-        context::{RequestContext, StateView},
-        parameters::PresentedSecret,
-    },
-    response::Reply,
+    request::context::{RequestContext, StateView},
 };
 
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(8);

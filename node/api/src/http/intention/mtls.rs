@@ -6,13 +6,10 @@ use carrack_authority::{
     transparent::{edge::PORT_EDGE_RETENTION, policy::is_object_name},
 };
 use carrack_client::mtls::MtlsStatus;
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::mtls_status::{self, DEFAULT_PERIOD};
 
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// `GET /v1/carrack/mtls`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MtlsStatus>> {
@@ -29,8 +26,9 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MtlsStatus>> {
         ));
     };
 
+    let context = &request.api_state.context;
     let read = |view: &StateView| {
-        let statuses = mtls_status::list(&request.api_state.context, view.state(), namespace, period);
+        let statuses = mtls_status::list(context, view.state(), namespace, period);
         statuses.map_err(|error| HttpError::Unavailable(error.to_string()))
     };
     request.read(WatchKey::Flows, read).await

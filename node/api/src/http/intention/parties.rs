@@ -4,8 +4,7 @@ use carrack_authority::{
     access::intention::{Party, parse_destination_param, parse_source_param},
     spiffe::Name,
 };
-
-use crate::http::error::HttpError;
+use carrack_http::error::HttpError;
 
 /// Parses the name of an intention's destination. The error echoes the text only if it could be a name.
 pub(crate) fn party(what: &str, text: &str, namespace: &Name) -> Result<Party, HttpError> {

@@ -9,10 +9,12 @@ use std::{
 
 use carrack_authority::{
     State, WatchKey,
-    access::acl::rules::Resource,
-    access::intention::{
-        Action, Decider, Decision, DefaultPolicy, Effect, Intention, Intentions, OWN_FULL_ID, Party, Request, Source,
-        Target, claims::VerifiedClaims, decide, not_federated, parse_service_param,
+    access::{
+        acl::rules::Resource,
+        intention::{
+            Action, Decider, Decision, DefaultPolicy, Effect, Intention, Intentions, OWN_FULL_ID, Party, Request,
+            Source, Target, claims::VerifiedClaims, decide, not_federated, parse_service_param,
+        },
     },
     spiffe::Name,
     text::redacted::Redacted,
@@ -21,6 +23,7 @@ use carrack_client::{
     intention::{CheckResponse, ExplainResponse, IntentionEntry},
     omission::{Omission, Omissions},
 };
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
 use carrack_server::service::{intention::entries::intention_entry, omissions::covers_closed_namespace, parse_id};
 use uuid::Uuid;
 
@@ -28,14 +31,7 @@ use super::{
     authorize::partner_roots,
     parties::{party, source},
 };
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// Maximum number of names in one match request. Each name needs its own watcher.
 const MATCHED_NAMES_MAX: usize = 32;

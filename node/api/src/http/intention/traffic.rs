@@ -11,13 +11,14 @@ use carrack_authority::{
     spiffe::TrustDomain,
 };
 use carrack_client::{intention::TrafficEdge, live_traffic::LiveTraffic};
+use carrack_http::response::Reply;
 use carrack_server::service::{
     live_traffic::{self, TrafficFilter},
     parse_service,
 };
 
 use super::authorize::partner_roots;
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 fn traffic_edge(flow: &Flow, state: &State, own_domain: &TrustDomain, default: DefaultPolicy) -> TrafficEdge {
     let observation = &flow.observation;
@@ -93,7 +94,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
     };
 
     // The Raft log updates a known pair only once an hour. The state is read first, so that nothing counts twice.
-    let uncommitted = live_traffic::uncommitted_counts(&request.api_state.context, state, view.token()?).await;
+    let uncommitted = live_traffic::uncommitted_flows(&request.api_state.context, state, view.token()?).await;
     let describe = |flow: &Arc<Flow>| {
         let mut edge = traffic_edge(flow, state, own_domain, default);
         let pair = (flow.observation.destination.clone(), flow.observation.source.clone());
@@ -109,7 +110,9 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
         flow.observation.namespaces(own_domain).all(|name| state.access().has_namespace(name))
             && flow.observation.namespaces(own_domain).any(is_listed)
     });
-    Ok(request.json(&Vec::from_iter(flows.map(describe)))?.with_index(index).with_freshness(view.freshness))
+    let response = request.json(&Vec::from_iter(flows.map(describe)))?.with_index(index).with_freshness(view.freshness);
+    let now = request.api_state.context.replica.cluster_time();
+    response.with_warnings(live_traffic::incompleteness(state, now, is_listed).as_slice())
 }
 
 /// `GET /v1/carrack/edges/live`

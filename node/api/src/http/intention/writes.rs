@@ -9,20 +9,14 @@ use carrack_authority::{
     id::Revision,
 };
 use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
 use carrack_server::service::{
     intention::{IntentionDraft, entries::entry_meta, warnings},
     random_uuid,
 };
 
 use super::reads::{id, source_and_destination};
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// Names the object in the error that a secondary datacenter returns for an intention write.
 const AN_INTENTION: &str = "an intention";

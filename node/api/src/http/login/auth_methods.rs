@@ -7,18 +7,22 @@ use carrack_authority::{
     text::stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{AuthMethodRequest, MethodEntry};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_integrations::auth::kubernetes::KUBERNETES;
-use carrack_server::service::login::{
-    auth_methods::{MethodDraft, display_config, method_list_entry},
-    kubernetes,
-    method_secret::MethodSecret,
+use carrack_keys::server_keys::MethodSecrets;
+use carrack_server::{
+    http_error::map_propose_error,
+    service::login::{
+        auth_methods::{MethodDraft, display_config, method_list_entry},
+        kubernetes,
+        method_secret::MethodSecret,
+    },
 };
 
 use crate::http::{
     acl::annotations,
-    error::HttpError,
-    request::context::{RequestContext, StateView, map_propose_error},
-    response::Reply,
+    request::context::{RequestContext, StateView},
+    routes::keys::KeyedRequest,
 };
 
 /// `GET /v1/acl/auth-methods`
@@ -36,7 +40,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MethodEntry>> {
 }
 
 /// `GET /v1/acl/auth-method/<name>`
-pub(crate) async fn read(request: RequestContext) -> Reply<MethodEntry> {
+pub(crate) async fn read(request: KeyedRequest<MethodSecrets>) -> Reply<MethodEntry> {
     let name = request.name("auth method")?;
     let (view, index) = request.watched(WatchKey::Policies).await?;
     let method = view.state().access().logins().method(&name);
@@ -49,13 +53,13 @@ pub(crate) async fn read(request: RequestContext) -> Reply<MethodEntry> {
 }
 
 /// `PUT /v1/acl/auth-method`: creates the auth method, or updates the existing one with the same name.
-pub(crate) async fn put(request: RequestContext, body: AuthMethodRequest) -> Reply<MethodEntry> {
+pub(crate) async fn put(request: KeyedRequest<MethodSecrets>, body: AuthMethodRequest) -> Reply<MethodEntry> {
     let draft = MethodDraft::new(body, None)?;
     write(&request, draft).await
 }
 
 /// `PUT /v1/acl/auth-method/<name>`
-pub(crate) async fn update(request: RequestContext, body: AuthMethodRequest) -> Reply<MethodEntry> {
+pub(crate) async fn update(request: KeyedRequest<MethodSecrets>, body: AuthMethodRequest) -> Reply<MethodEntry> {
     let name = request.name("auth method")?;
     let draft = MethodDraft::new(body, Some(&name))?;
 
@@ -76,7 +80,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     request.respond_true()
 }
 
-async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntry> {
+async fn write(request: &KeyedRequest<MethodSecrets>, draft: MethodDraft) -> Reply<MethodEntry> {
     let view = request.committed_view().await?;
     let form = draft.form.clone();
     let (method, warning) = draft.into_method(&request.api_state.context.login, view.state()).await?;
@@ -95,8 +99,11 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
         )
     })?;
 
-    let mut warnings =
-        if written.kind == KUBERNETES { kubernetes::warnings(request, &applied.state, written)? } else { Vec::new() };
+    let mut warnings = if written.kind == KUBERNETES {
+        kubernetes::warnings(&**request, &applied.state, written)?
+    } else {
+        Vec::new()
+    };
     warnings.extend(carrack_server::service::address_warnings::for_auth_method(written).map(|warning| warning.message));
     // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
@@ -109,14 +116,14 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
 /// Returns an auth method with its settings. Their secret is included only if the caller may write the auth method,
 /// and the audit log then records the disclosure.
 async fn entry_for_caller(
-    request: &RequestContext,
+    request: &KeyedRequest<MethodSecrets>,
     view: &StateView,
     method: &AuthMethod,
     state: &State,
 ) -> Result<MethodEntry, HttpError> {
     let may_read = view.has_acl_access(DEFAULT_NAMESPACE, true);
     let secret = MethodSecret::from_method(method).filter(|_| may_read);
-    let plaintext = secret.and_then(|secret| secret.unseal(&request.api_state.context.keys));
+    let plaintext = secret.and_then(|secret| secret.unseal(&request.keys));
 
     if plaintext.is_some() {
         let target = ("auth-method/{name}", method.name.to_string());

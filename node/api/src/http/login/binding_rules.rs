@@ -7,6 +7,7 @@ use carrack_authority::{
     text::stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{BindingRuleRequest, RuleEntry};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::{
     login::{
         binding_rules::{RuleDraft, rule_entry, rule_warning},
@@ -18,9 +19,7 @@ use uuid::Uuid;
 
 use crate::http::{
     acl::annotations,
-    error::HttpError,
     request::context::{RequestContext, StateView},
-    response::Reply,
 };
 
 /// `GET /v1/acl/binding-rules`

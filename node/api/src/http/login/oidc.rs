@@ -6,12 +6,16 @@ use carrack_client::oidc::{
     AuthUrl, AuthUrlRequest, CallbackRequest, DeviceAuthorization, DevicePoll, DevicePollRequest, DeviceRequest,
     OidcMethods, SignInToken,
 };
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::login::{
     LoginResult,
-    oidc::{self, CompletedSignIn, browser, device, device::PollOutcome},
+    oidc::{
+        self, CompletedSignIn, browser,
+        device::{self, PollOutcome},
+    },
 };
 
-use crate::http::{acl::tokens::new_token_entry, error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::{acl::tokens::new_token_entry, request::context::RequestContext};
 
 /// `GET /v1/carrack/oidc/methods`
 pub(crate) async fn list_methods(request: RequestContext) -> Reply<OidcMethods> {

@@ -5,6 +5,7 @@ use carrack_client::{
     acl::LoginRequest,
     vault::{VaultAuth, VaultLoginRequest, VaultResponse},
 };
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::service::{
     Session,
     acl::entries::granted_names,
@@ -12,7 +13,7 @@ use carrack_server::service::{
 };
 use serde_json::json;
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply, vault};
+use crate::http::{request::context::RequestContext, vault};
 
 /// Refusing the header would break the clients that send it, and that accept an unwrapped response.
 const UNWRAPPED_WARNING: &str = "X-Vault-Wrap-TTL is ignored, because carrack does not support response wrapping; this \

@@ -1,9 +1,10 @@
 //! `GET /v1/carrack/activity`: issuance and denials per minute, for the last hour. It needs no quorum.
 
 use carrack_client::cluster::Activity;
+use carrack_http::response::Reply;
 use carrack_server::monitoring::denial_history::{minutes_ago, per_minute};
 
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 pub(crate) async fn read(request: RequestContext) -> Reply<Activity> {
     let view = request.local_view()?;

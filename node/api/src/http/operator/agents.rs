@@ -13,6 +13,7 @@ use carrack_client::{
     agent_settings::{AgentSettingsEntry, SettingInUse},
     cluster::{AgentEntry, JoinToken, JoinTokenRequest},
 };
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::{
     agent_feed::connections::ConnectedAgent,
     enroll::{
@@ -23,11 +24,7 @@ use carrack_server::{
 };
 use zeroize::Zeroizing;
 
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// Maximum number of agents in one response, which bounds the response size.
 pub const AGENTS_LISTED_MAX: usize = 10_000;

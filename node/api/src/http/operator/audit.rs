@@ -2,12 +2,13 @@
 
 use carrack_authority::text::redacted::Redacted;
 use carrack_client::audit::{AuditPage, AuditServers};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::audit::{
     query::{self, Cursor, Filter, Page, Query},
     record::{LogName, parse_time},
 };
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/carrack/audit`
 pub(crate) async fn servers(request: RequestContext) -> Reply<AuditServers> {

@@ -10,12 +10,13 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::cluster::{ClockStatus, EmptyRequest, ServerClockEntry};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_raft::VoterClocks;
 use carrack_server::service::Session;
 use tokio::time::{Instant, sleep};
 
 use super::raft;
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// How long to wait for the leader to compare the servers' clocks and record the result.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);

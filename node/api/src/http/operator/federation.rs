@@ -6,6 +6,7 @@ use carrack_authority::{Command, WatchKey, spiffe::Name};
 use carrack_client::federation::{
     FederationResponse, FederationToken, FederationTokenRequest, PromotionPolicy, PromotionPolicyRequest,
 };
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::{
     enroll::{
         federation_token::{ExternalAddresses, create_federation_token_via},
@@ -16,7 +17,7 @@ use carrack_server::{
 };
 use zeroize::Zeroizing;
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/carrack/federation`
 pub(crate) async fn list(request: RequestContext) -> Reply<FederationResponse> {

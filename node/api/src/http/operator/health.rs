@@ -3,18 +3,15 @@
 
 use std::time::Duration;
 
-use axum::{
-    body::Body,
-    extract::Request,
-    http::{Method, StatusCode},
-};
-use carrack_authority::{plan::waits::waits, time::Timestamp};
-use carrack_base::telemetry::{
-    labels::Queue,
-    metrics::{AlertReading, Metrics},
-    prometheus_text::MetricsFormat,
-};
+use axum::{body::Body, http::StatusCode};
+use carrack_authority::plan::waits::waits;
+use carrack_base::telemetry::{labels::Queue, metrics::AlertReading};
 use carrack_client::{node::MetricsSummary, value::Text};
+use carrack_http::{
+    consul_metrics,
+    monitoring::{TEXT, metrics_response},
+    response::{Reply, ResponseBuilder},
+};
 use carrack_server::status::{
     alerts,
     federation::time_since_last_reports,
@@ -24,29 +21,10 @@ use carrack_server::status::{
 };
 use tokio::time::Instant;
 
-use super::consul_metrics;
-use crate::http::{
-    error::HttpError,
-    request::context::RequestContext,
-    response::{Reply, ResponseBuilder},
-};
-
-/// The media type of plain-text responses.
-pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
+use crate::http::request::context::RequestContext;
 
 /// How long scrapes reuse the problem counts. Finding problems scans several tables, and a scrape needs no token.
 const PROBLEM_COUNT_TTL: Duration = Duration::from_secs(2);
-
-/// The paths that the monitoring listener serves.
-pub(crate) const PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
-
-/// Handles `HEAD` on a monitoring route as `GET`, for load balancers. The router removes the response body.
-pub(crate) fn accept_head(request: &mut Request) {
-    let path = request.uri().path();
-    if request.method() == Method::HEAD && (PATHS.contains(&path) || path == "/v1/sys/health") {
-        *request.method_mut() = Method::GET;
-    }
-}
 
 /// `GET /livez`: succeeds whenever the process can respond.
 pub(crate) async fn live(_call: RequestContext) -> Reply<Text> {
@@ -115,14 +93,4 @@ fn update_gauges(request: &RequestContext) {
         metrics.set_table_usage(&applied.state);
         *counted_at = Some(Instant::now());
     }
-}
-
-/// Builds the metrics response in the requested exposition format.
-pub(crate) fn metrics_response<T>(metrics: &Metrics, now: Timestamp, form: MetricsFormat) -> Reply<T> {
-    let (media_type, text) = form.render(metrics_text(metrics, now)?);
-    Ok(ResponseBuilder::new(media_type, text))
-}
-
-pub(crate) fn metrics_text(metrics: &Metrics, now: Timestamp) -> Result<String, HttpError> {
-    metrics.encode(now).map_err(|error| HttpError::Internal(format!("cannot encode the metrics: {error}")))
 }

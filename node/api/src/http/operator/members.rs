@@ -9,6 +9,7 @@ use carrack_client::{
     cluster::{EmptyRequest, JoinToken, JoinTokenRequest, LeadershipTransfer},
     status::MemberEntry,
 };
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::{
     cluster::{leadership_transfer, quorum_check::RemainingVoters},
     enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
@@ -18,11 +19,7 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::raft;
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// How long a removal request waits for the leader to complete the removal, which takes several steps.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);

@@ -3,12 +3,9 @@
 use carrack_authority::{Command, WatchKey, access::people::PersonCommand, id::Digest};
 use carrack_base::log;
 use carrack_client::cluster::UnusedTokenEntry;
+use carrack_http::{error::HttpError, response::Reply};
 
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// Gives a new one-time token the creator of the caller's token, so that an offboarding deletes it. If this fails, the
 /// response must not contain the secret.

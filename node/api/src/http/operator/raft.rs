@@ -6,13 +6,14 @@ use carrack_client::{
     node::GossipMember,
     omission::Omission,
 };
+use carrack_http::{
+    agent_self::{self, MemberStatus, VERSION},
+    response::Reply,
+};
 pub(crate) use carrack_server::cluster::quorum_check::name;
 use carrack_server::status::replica::ReplicaSummary;
 
-use super::agent_self::{
-    MemberStatus, VERSION, {self},
-};
-use crate::http::{request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// The Raft protocol version to report. All Consul releases that clients support use version 3.
 const RAFT_PROTOCOL: &str = "3";

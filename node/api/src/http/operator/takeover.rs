@@ -12,13 +12,12 @@ use carrack_client::{
     switchover::{SwitchoverStatus, SwitchoverStepResponse, TargetStepRequest},
     warning::Warnings,
 };
-use carrack_federation::takeover::promotion::{
-    Promotion, PromotionError, ReviewOptions, {self},
-};
+use carrack_federation::takeover::promotion::{self, Promotion, PromotionError, ReviewOptions};
+use carrack_http::{error::HttpError, request::dns_rebinding::is_loopback, response::Reply};
 use carrack_server::{
     issuance::service::TOKEN_IS_STALE,
+    keys::RootKeys,
     service::{
-        ca_config::lost_keys,
         promotion::{certificate, losses, plan_warnings, warnings, with_limit_warnings},
         rotation::parse_pause_before,
         switchover,
@@ -29,16 +28,12 @@ use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use crate::http::{
-    error::HttpError,
-    request::{
-        context::{RequestContext, StateView},
-        dns_rebinding::is_loopback,
-    },
-    response::Reply,
+    request::context::{RequestContext, StateView},
+    routes::keys::KeyedRequest,
 };
 
 /// `PUT /v1/carrack/promotion`
-pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> Reply<PromotionResponse> {
+pub(crate) async fn promote(request: KeyedRequest<RootKeys>, body: PromotionRequest) -> Reply<PromotionResponse> {
     let is_plan = body.plan;
     let root_key = body.private_key.map(Zeroizing::new);
     let view = request.committed_view().await?;
@@ -51,7 +46,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     if let Some(response) = promoted(&request, state) {
         let Some(signed) = body.certificate.filter(|_| !is_plan) else { return request.json(&response) };
 
-        certificate::store(&request, state, &signed).await?;
+        certificate::store(&*request, state, &signed).await?;
         return respond_promoted(&request).await;
     }
     if body.certificate.is_some() {
@@ -67,7 +62,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
             conflict => HttpError::Conflict(conflict.to_string()),
         })?;
 
-    let root_key = root_key.map(|pem| lost_keys::seal_key(&request, state, &root, &pem)).transpose()?;
+    let root_key = root_key.map(|pem| request.keys.seal_key(state, &root, &pem)).transpose()?;
     let root_key = root_key.map(|sealed| (root.material.id, sealed));
     let paused = requests_pause && root_key.is_none();
 
@@ -128,9 +123,12 @@ pub(crate) async fn read_switchover(request: RequestContext) -> Reply<Switchover
 }
 
 /// `PUT /v1/carrack/switchover/target`
-pub(crate) async fn step_switchover(request: RequestContext, body: TargetStepRequest) -> Reply<SwitchoverStepResponse> {
+pub(crate) async fn step_switchover(
+    request: KeyedRequest<RootKeys>,
+    body: TargetStepRequest,
+) -> Reply<SwitchoverStepResponse> {
     check_token_staleness(&request, &request.committed_view().await?)?;
-    request.json(&switchover::target::perform(&request, body).await?)
+    request.json(&switchover::target::perform(&request.session(), body).await?)
 }
 
 /// Accepts a stale global token only on the server's own machine. A lost or fenced primary cannot confirm any token.

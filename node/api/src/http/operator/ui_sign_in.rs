@@ -5,15 +5,12 @@ use std::{collections::VecDeque, time::Duration};
 
 use carrack_authority::{access::acl::AccessorId, id::RequestId};
 use carrack_client::cluster::{EmptyRequest, SignInLink, SignInRequest};
-use carrack_server::audit::trail::new_request_id;
+use carrack_http::{error::HttpError, request::source::new_request_id, response::Reply};
+use carrack_server::http_error::map_propose_error;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, map_propose_error},
-    response::Reply,
-};
+use crate::http::request::context::RequestContext;
 
 const LINK_TTL: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of unused links of one token, and of all tokens. A further link invalidates the oldest one.

@@ -6,9 +6,10 @@ use carrack_authority::{
     plan::upgrade::{UpgradeProgress, upgrade},
 };
 use carrack_client::{cluster::EmptyRequest, status::UpgradeStatus};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::status::{old_peers, upgrade_status};
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// `GET /v1/carrack/upgrade`
 pub(crate) async fn read(request: RequestContext) -> Reply<UpgradeStatus> {

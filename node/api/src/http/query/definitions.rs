@@ -6,16 +6,10 @@ use carrack_client::{
     catalog::{CreatedQuery, QueryEntry, QueryExplanation, QueryRequest},
     omission::Omission,
 };
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
 use carrack_server::service::{catalog::queries, parse_id};
 
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-    response::Reply,
-};
+use crate::http::request::context::{RequestContext, StateView};
 
 /// `POST /v1/query`
 pub(crate) async fn create(request: RequestContext) -> Reply<CreatedQuery> {

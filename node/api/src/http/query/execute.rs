@@ -12,17 +12,13 @@ use carrack_client::{
     catalog::{HealthEntry, QueryResult},
     omission::Omission,
 };
+use carrack_http::{error::HttpError, request::permission::RequiredPermission, response::Reply};
 use carrack_server::service::catalog::{Lookup, queries};
 
 use super::failover::{self, FailoverError};
 use crate::http::{
     catalog::read::CatalogRead,
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-    },
-    response::Reply,
+    request::context::{RequestContext, StateView},
 };
 
 /// `GET /v1/query/<name or id>/execute`

@@ -18,12 +18,15 @@ use carrack_client::{
     endpoints::{LIST_MESH_HEALTH, LIST_SERVICE_HEALTH},
     header,
 };
+use carrack_http::{
+    error::HttpError,
+    request::{parameters::Consistency, permission::RequiredPermission},
+};
 use tokio::time::timeout;
 
 use crate::http::{
-    error::HttpError,
     forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
-    request::{authorization::RequiredPermission, context::RequestContext, parameters::Consistency},
+    request::context::RequestContext,
 };
 
 /// The longest wait for one datacenter.

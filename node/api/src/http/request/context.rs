@@ -14,10 +14,19 @@ use carrack_authority::{
 };
 use carrack_base::limits::FairPermit;
 use carrack_client::{Operation, omission::Omission, warning::Warning};
-use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
+use carrack_http::{
+    error::{HttpError, RETRY_AFTER},
+    request::{
+        parameters::{Consistency, Parameters},
+        permission::RequiredPermission,
+    },
+    response::{Freshness, Reply, ResponseBuilder},
+};
+use carrack_raft::{AppliedState, ProposalResult, ReadError, TooManyWatchers};
 use carrack_server::{
     audit::trail::{AuditAction, RequestTrail},
     context::ServerIdentityInfo,
+    http_error::{map_propose_error, shutting_down_error},
     service::{catalog::CatalogReader, pattern_warnings, people},
     status::readiness::superseded_problem,
 };
@@ -30,15 +39,10 @@ use tokio::{
 };
 
 use super::{
-    authorization::{Caller, PathVariable, RequiredPermission, RoutePermission},
-    parameters::{Consistency, Parameters},
+    authorization::{Caller, PathVariable, RoutePermission},
     write_authorization::{Verdict, authorize},
 };
-use crate::http::{
-    error::{HttpError, RETRY_AFTER},
-    response::{Freshness, Reply, ResponseBuilder},
-    state::{ApiState, Tenant},
-};
+use crate::http::state::{ApiState, Tenant};
 
 /// How long a linearizable read waits for the leader's confirmation. Matches Consul's `rpc_hold_timeout`.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(7);
@@ -553,26 +557,8 @@ pub(crate) fn map_read_error(error: ReadError) -> HttpError {
     }
 }
 
-/// Converts a Raft proposal error to an HTTP error.
-pub(crate) fn map_propose_error(error: ProposeError) -> HttpError {
-    match error {
-        ProposeError::NoLeader => HttpError::NoLeader,
-        ProposeError::OutcomeUnknown => HttpError::OutcomeUnknown("the leader did not respond in time".into()),
-        ProposeError::Overloaded => HttpError::RateLimited { retry_after: RETRY_AFTER },
-        ProposeError::TooLarge { .. } => HttpError::BadRequest(error.to_string()),
-        ProposeError::NotLeader => HttpError::Internal(error.to_string()),
-        ProposeError::InsufficientDiskSpace(reason) => HttpError::NoDiskSpace(reason),
-        ProposeError::AuditUnavailable(reason) => HttpError::AuditUnavailable(reason),
-        ProposeError::Stopped => shutting_down_error(),
-    }
-}
-
 fn map_watch_error(_: TooManyWatchers) -> HttpError {
     HttpError::RateLimited { retry_after: RETRY_AFTER }
-}
-
-fn shutting_down_error() -> HttpError {
-    HttpError::Unavailable("this server is shutting down; retry on another server".into())
 }
 
 /// Returns whether a primary that was superseded by a promotion still accepts a command. Any other change would not

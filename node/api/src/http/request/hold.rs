@@ -8,10 +8,9 @@ use carrack_authority::{
     access::{acme::AcmeCommand, people::PersonCommand},
     recovery::takeover::HANDBACK_HOLD_MAX,
 };
+use carrack_http::error::HttpError;
 use carrack_server::context::ServerContext;
 use tokio::time::{Instant, sleep};
-
-use crate::http::error::HttpError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Covers the hold, and the election before it.

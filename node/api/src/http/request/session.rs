@@ -7,12 +7,13 @@ use carrack_raft::{AppliedState, ProposalResult};
 use carrack_server::{
     audit::trail::RequestTrail,
     context::ServerContext,
-    service::{ServiceError, Session, SessionView},
+    keys::RootKeys,
+    service::{RootSession, ServiceError, Session, SessionView},
 };
 use futures::future::BoxFuture;
 
 use super::context::{RequestContext, StateView};
-use crate::http::error::{HttpError, RETRY_AFTER};
+use crate::http::routes::keys::KeyedRequest;
 
 impl Session for RequestContext {
     fn server(&self) -> &Arc<ServerContext> {
@@ -42,36 +43,39 @@ impl From<StateView> for SessionView {
     }
 }
 
-impl From<HttpError> for ServiceError {
-    fn from(error: HttpError) -> Self {
-        match error {
-            HttpError::Rejected(rejection) => Self::Rejected(rejection),
-            error => Self::Session(Box::new(error)),
-        }
+/// A request whose route has the root keys.
+pub(crate) struct RootRequest<'a>(pub(crate) &'a RequestContext, pub(crate) &'a RootKeys);
+
+impl KeyedRequest<RootKeys> {
+    pub(crate) fn session(&self) -> RootRequest<'_> {
+        RootRequest(self, &self.keys)
     }
 }
 
-impl From<ServiceError> for HttpError {
-    fn from(error: ServiceError) -> Self {
-        match error {
-            ServiceError::Invalid(text) => Self::BadRequest(text),
-            ServiceError::Body(error) => error.into(),
-            ServiceError::Unsupported(text) => Self::NotImplemented(text),
-            ServiceError::NotFound(text) => Self::NotFound(text),
-            ServiceError::PermissionDenied(text) => Self::PermissionDenied(text),
-            ServiceError::NoAuthMethod(name) => Self::NoAuthMethod(name),
-            ServiceError::NoBindingRule(text) => Self::NoBindingRule(text),
-            ServiceError::NamespaceChoice { message, choices } => Self::NamespaceChoice { message, choices },
-            ServiceError::PlatformUnavailable(text) => Self::PlatformUnavailable(text),
-            ServiceError::Busy => Self::RateLimited { retry_after: RETRY_AFTER },
-            ServiceError::Conflict(text) => Self::Conflict(text),
-            ServiceError::Unavailable(text) => Self::Unavailable(text),
-            ServiceError::Rejected(rejection) => rejection.into(),
-            ServiceError::Internal(text) => Self::Internal(text),
-            ServiceError::Session(error) => match error.downcast::<Self>() {
-                Ok(http_error) => *http_error,
-                Err(other) => Self::Internal(other.to_string()),
-            },
-        }
+impl Session for RootRequest<'_> {
+    fn server(&self) -> &Arc<ServerContext> {
+        self.0.server()
+    }
+
+    fn trail(&self) -> &RequestTrail {
+        self.0.trail()
+    }
+
+    fn committed_view(&self) -> BoxFuture<'_, Result<SessionView, ServiceError>> {
+        Session::committed_view(self.0)
+    }
+
+    fn propose(&self, command: Command) -> BoxFuture<'_, Result<ProposalResult, ServiceError>> {
+        Session::propose(self.0, command)
+    }
+
+    fn latest_state_after(&self, index: u64) -> BoxFuture<'_, Arc<AppliedState>> {
+        self.0.latest_state_after(index)
+    }
+}
+
+impl RootSession for RootRequest<'_> {
+    fn root_keys(&self) -> &RootKeys {
+        self.1
     }
 }

@@ -19,10 +19,10 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_http::{error::HttpError, request::permission::RequiredPermission};
 use carrack_server::service::parse_namespace;
 
-use super::authorization::{Caller, RequiredPermission, RoutePermission};
-use crate::http::error::HttpError;
+use super::authorization::{Caller, RoutePermission};
 
 /// Whether an authorized command is proposed to the Raft log or skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,19 +3,16 @@
 use axum::http::Method;
 use carrack_authority::federation::Table;
 use carrack_client::Endpoint;
+use carrack_http::request::body;
 use carrack_server::audit::trail::AuditAction;
 
 use super::handler::Handler;
 use crate::http::request::{
-    authorization::{
-        RoutePermission,
-        RoutePermission::{
-            AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
-            IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorOrAdministrator,
-            OperatorRead, OperatorWrite, Public, ServiceWrite,
-        },
+    authorization::RoutePermission::{
+        self, AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
+        IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorOrAdministrator,
+        OperatorRead, OperatorWrite, Public, ServiceWrite,
     },
-    body,
     context::{ForwardFilter, NamespaceUse, Route, ServerRead},
 };
 

@@ -2,14 +2,14 @@
 
 use axum::response::Response;
 use carrack_base::json_body;
+use carrack_http::{
+    error::HttpError,
+    response::{Reply, ResponseBuilder},
+};
 use futures::{FutureExt, TryFutureExt, future::ready};
 use serde::de::DeserializeOwned;
 
-use crate::http::{
-    error::HttpError,
-    request::context::{BoxedHandler, RequestContext},
-    response::{Reply, ResponseBuilder},
-};
+use crate::http::request::context::{BoxedHandler, RequestContext};
 
 /// A function that handles an endpoint with the request type `B` and the response type `R`. `Arguments` only
 /// distinguishes the two implementations.

@@ -9,8 +9,7 @@ use carrack_authority::{
         extension::{AlternativeName, KeyUsages},
     },
 };
-
-use super::super::{embedded_agent::map_issue_error, error::HttpError};
+use carrack_http::{error::HttpError, leaf::map_issue_error};
 
 /// Converts an issuance error to an HTTP error that says what to change in the `Certificate`. `id` is the SPIFFE ID of
 /// the service in the request path.

@@ -3,10 +3,13 @@
 
 use axum::http::StatusCode;
 use carrack_client::vault::VaultHealth;
+use carrack_http::{
+    error::HttpError,
+    response::{Reply, ResponseBuilder},
+};
 use carrack_server::status::{readiness::not_ready_reasons, replica::ReplicaSummary};
 
-use super::super::{error::HttpError, request::context::RequestContext, response::ResponseBuilder};
-use crate::http::response::Reply;
+use super::super::request::context::RequestContext;
 
 /// The status codes that a client may request instead of the defaults.
 const STATUS_CODE_RANGE: std::ops::RangeInclusive<u64> = 200..=599;

@@ -8,9 +8,8 @@ use carrack_authority::{
     x509::leaf_name::LeafName,
 };
 use carrack_client::vault::VaultSignRequest;
+use carrack_http::error::HttpError;
 use serde_json::Value;
-
-use crate::http::error::HttpError;
 
 /// The names in the request's body, as opposed to those in a CSR.
 pub(super) struct RequestedNames {

@@ -4,13 +4,10 @@ use carrack_client::{
     value::Text,
     vault::{VaultCertificate, VaultResponse},
 };
+use carrack_http::response::{Reply, ResponseBuilder};
 
 use super::respond;
-use crate::http::{
-    ca::roots::bundle_pem,
-    request::context::RequestContext,
-    response::{Reply, ResponseBuilder},
-};
+use crate::http::{ca::roots::bundle_pem, request::context::RequestContext};
 
 /// `GET /v1/<mount>/ca/pem` and `GET /v1/<mount>/ca_chain`
 pub(crate) async fn pem(request: RequestContext) -> Reply<Text> {

@@ -24,19 +24,16 @@ use carrack_client::{
     value::Secret,
     vault::{VaultResponse, VaultSignRequest, VaultSignResponse},
 };
+use carrack_http::{error::HttpError, leaf::map_issue_error, response::Reply};
 use carrack_server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
 use serde_json::Value;
 
 use super::{
-    super::{embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext},
-    advice::map_issue_error_with_advice,
-    chain::chain_to_root,
-    names::RequestedNames,
-    respond,
+    super::request::context::RequestContext, advice::map_issue_error_with_advice, chain::chain_to_root,
+    names::RequestedNames, respond,
 };
-use crate::http::response::Reply;
 
 /// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
 /// more.

@@ -6,13 +6,14 @@ use carrack_client::{
     cluster::EmptyRequest,
     vault::{VaultResponse, VaultTokenLookup},
 };
+use carrack_http::{
+    request::parameters::PresentedSecret,
+    response::{Reply, ResponseBuilder},
+};
 use carrack_server::service::{acl::entries::granted_names, login::log_out};
 
 use super::respond;
-use crate::http::{
-    request::{context::RequestContext, parameters::PresentedSecret},
-    response::{Reply, ResponseBuilder},
-};
+use crate::http::request::context::RequestContext;
 
 fn describe(token: &Token, state: &State, request: &RequestContext) -> VaultTokenLookup {
     let remaining = |since| token.expires_at.map_or(0, |expiry| expiry.since(since).as_secs());

@@ -2,39 +2,11 @@
 //! no secrecy (RFC 7748 section 6.1). The `age` crate panics when it encrypts to such a point, so a malicious joining
 //! server must not be able to register one.
 
-/// Returns whether a recipient is a low-order point. `age` must already have parsed and re-encoded the recipient.
-pub(super) fn has_low_order(recipient: &str) -> bool {
-    let Some(mut point) = point(recipient) else { return true };
+pub(super) fn has_low_order(mut point: [u8; 32]) -> bool {
     // X25519 ignores the top bit of the last byte (RFC 7748 section 5).
     point[31] &= 0x7f;
     LOW_ORDER.contains(&point)
 }
-
-/// Decodes the 32-byte point from a Bech32 recipient whose checksum and length have already been validated.
-fn point(recipient: &str) -> Option<[u8; 32]> {
-    let symbols = recipient.strip_prefix("age1")?;
-
-    let mut bytes = Vec::with_capacity(32);
-    let mut value = 0u16;
-    let mut bits = 0;
-    for symbol in symbols.bytes().take(symbols.len().checked_sub(CHECKSUM_SYMBOLS)?) {
-        let position = SYMBOLS.iter().position(|known| *known == symbol)?;
-        value = value << 5 | u16::try_from(position).ok()?;
-        bits += 5;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((value >> bits).to_le_bytes()[0]);
-            value &= (1 << bits) - 1;
-        }
-    }
-
-    bytes.try_into().ok()
-}
-
-/// Bech32's alphabet, in the order of its values (BIP 173).
-const SYMBOLS: &[u8; 32] = b"qpzry9x8gf2tvdw0s3jn54khce6mua7l";
-/// Length of a Bech32 checksum, in characters.
-const CHECKSUM_SYMBOLS: usize = 6;
 
 /// Every encoding of a point of low order on Curve25519 and its twist: 0, 1, the two of order 8, p - 1, p, p + 1.
 const LOW_ORDER: [[u8; 32]; 7] = [

@@ -21,11 +21,11 @@ use tower::{ServiceExt, service_fn};
 
 use super::*;
 use crate::{
-    keys::server_keys::ServerCredential,
     network::Tcp,
     tls::{
         client::{ClientDialer, ServerRoots},
         dialer::ServerDialer,
+        identity::ServerCredential,
         testing::{Accepted, SERVER_TTL, ServerCa, TestClock, read_error, serve, showing},
         trust::TrustedServers,
     },

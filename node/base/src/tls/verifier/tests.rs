@@ -6,12 +6,10 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 use uuid::Uuid;
 
 use super::*;
-use crate::{
-    keys::server_keys::ServerCredential,
-    tls::{
-        testing::{SERVER_TTL, START, ServerCa, presented, uri},
-        trust::TrustedServers,
-    },
+use crate::tls::{
+    identity::ServerCredential,
+    testing::{SERVER_TTL, START, ServerCa, presented, uri},
+    trust::TrustedServers,
 };
 
 fn verify(ca: &ServerCa, credential: &ServerCredential, now: Timestamp) -> Result<VerifiedServer, PeerRefusal> {

@@ -6,11 +6,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::{
-    keys::server_keys::ServerCredential,
     network::Tcp,
     tls::{
         acceptor::{Acceptor, ConnectionLimits},
         client::{Alpn, ClientDialer, ServerRoots},
+        identity::ServerCredential,
         peer::PeerRefusal,
         testing::{Accepted, SERVER_TTL, ServerCa, TestClock, read_error, serve, showing, wan_trust},
         wan_trust::TrustedDatacenter,

@@ -7,13 +7,10 @@ use rcgen::ExtendedKeyUsagePurpose;
 use uuid::Uuid;
 
 use super::*;
-use crate::{
-    keys::server_keys::ServerCredential,
-    tls::{
-        identity::certificate,
-        testing::{SERVER_TTL, START, ServerCa, presented, uri, wan_trust},
-        wan_trust::TrustedDatacenter,
-    },
+use crate::tls::{
+    identity::{ServerCredential, certificate},
+    testing::{SERVER_TTL, START, ServerCa, presented, uri, wan_trust},
+    wan_trust::TrustedDatacenter,
 };
 
 /// Three datacenters. The verifier belongs to the first.

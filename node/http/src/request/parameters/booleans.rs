@@ -2,7 +2,7 @@
 //! or an invalid value.
 
 use super::Parameters;
-use crate::http::error::HttpError;
+use crate::error::HttpError;
 
 /// The parameters that are true with any value that is not false. Consul only tests for the presence of such parameters,
 /// so its clients send arbitrary values.

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use carrack_authority::{spiffe::Name, time::Timestamp};
+use carrack_base::jwt::platform_token::unverified_claims;
 use serde::Deserialize;
 
-use super::{Kubernetes, KubernetesError, pod::read_token, settings::Settings, unverified_claims};
+use super::{Kubernetes, KubernetesError, pod::read_token, settings::Settings};
 
 /// Bounds of the expiry warning period for a stored reviewer token. Within these bounds, the period is the last third
 /// of the token's lifetime.

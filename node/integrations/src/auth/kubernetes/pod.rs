@@ -7,10 +7,14 @@ use std::{
 };
 
 use carrack_authority::x509::pem::PEM_BYTES_MAX;
-use carrack_base::{input_file::read_text, jwt::token::UnverifiedToken, log};
+use carrack_base::{
+    input_file::read_text,
+    jwt::{platform_token::TOKEN_BYTES_MAX, token::UnverifiedToken},
+    log,
+};
 use zeroize::Zeroizing;
 
-use super::{KubernetesError, TOKEN_BYTES_MAX, settings::base_url};
+use super::{KubernetesError, settings::base_url};
 
 /// The directory with the service account token and the cluster's CA, unless the pod has opted out of mounting it.
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use carrack_base::system::SystemEntropy;
+use carrack_base::{jwt::platform_token::REVIEW_TIMEOUT_MAX, system::SystemEntropy};
 use reqwest::StatusCode;
 use serde_json::json;
 use tokio::time::Instant;
@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::{
     KubernetesError, Pod,
     server::{ApiServer, post},
-    settings::TIMEOUT_MAX,
 };
 use crate::auth::{endpoint::RemoteEndpoint, http_client::HttpsClientFactory};
 
@@ -28,7 +27,7 @@ impl Pod {
         });
 
         let token = self.token().await?;
-        let response = server.request((&path, post(&secret)?), &token, Instant::now() + TIMEOUT_MAX).await?;
+        let response = server.request((&path, post(&secret)?), &token, Instant::now() + REVIEW_TIMEOUT_MAX).await?;
         match response.status {
             StatusCode::CREATED => Ok(true),
             StatusCode::CONFLICT => Ok(false),

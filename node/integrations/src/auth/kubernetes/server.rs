@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_base::jitter::up_to_half;
+use carrack_base::{jitter::up_to_half, jwt::platform_token::REVIEW_TIMEOUT_MAX};
 use carrack_ports::Entropy;
 use futures::{FutureExt, TryStreamExt, future::BoxFuture};
 use reqwest::StatusCode;
@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{KubernetesError, settings::TIMEOUT_MAX, workloads};
+use super::{KubernetesError, workloads};
 use crate::auth::{
     endpoint::{RemoteEndpoint, RequestError},
     http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
@@ -71,7 +71,7 @@ impl ApiServer {
         };
 
         Ok(Self {
-            client: client_with(TIMEOUT_MAX)?,
+            client: client_with(REVIEW_TIMEOUT_MAX)?,
             watch_client: client_with(workloads::REQUEST_TIMEOUT)?,
             entropy,
             in_flight: Semaphore::new(CONCURRENT_REQUESTS_MAX),

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, net::Ipv6Addr, time::Duration};
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-use carrack_base::keys::sealed_text::SealedText;
+use carrack_keys::sealed_text::SealedText;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +12,6 @@ use crate::auth::endpoint::UrlError;
 
 /// Default time that a login may wait for Kubernetes.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum configurable timeout. By then the client has given up on the login.
-pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// The settings of a `kubernetes` auth method, stored as JSON with Consul's field names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

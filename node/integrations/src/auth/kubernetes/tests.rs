@@ -2,6 +2,9 @@
 
 use std::fs;
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_base::jwt::platform_token::TOKEN_BYTES_MAX;
+
 use super::{
     permissions::{REQUIRED_PERMISSIONS, missing_permissions_message},
     *,

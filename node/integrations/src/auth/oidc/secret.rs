@@ -1,6 +1,6 @@
 //! Seals the client secret to the datacenter's servers, in the same format as a Kubernetes reviewer token.
 
-use carrack_base::keys::{sealed_text::SealedText, server_keys::ServerKeysError};
+use carrack_keys::{sealed_text::SealedText, server_keys::ServerKeysError};
 use carrack_ports::error_chain::format_chain;
 use zeroize::Zeroizing;
 

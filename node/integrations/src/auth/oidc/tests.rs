@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 
 use carrack_authority::time::Timestamp;
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer, store::MemoryKeyStore},
+    keys::{aws_lc::AwsLcKeyFactory, store::MemoryKeyStore},
     system::SystemEntropy,
 };
+use carrack_keys::{sealing::AgeSealer, server_keys::ServerKeys};
 use futures::future::{self, BoxFuture, FutureExt};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -97,7 +98,7 @@ impl Fixture {
         let recipients = vec![keys.sealing().unwrap().recipient().to_string()];
 
         let provider = ScriptedProvider::default();
-        let oidc = Oidc::new(Arc::new(keys), Arc::new(SystemEntropy), Arc::new(provider.clone()));
+        let oidc = Oidc::new(Arc::new(keys).method_secrets(), Arc::new(SystemEntropy), Arc::new(provider.clone()));
         let settings = oidc.seal(SettingsDraft::read(config(changes)).unwrap(), None, recipients.clone()).unwrap();
 
         let method = Name::parse("auth method", "sso").unwrap();

@@ -10,10 +10,8 @@ use carrack_authority::{
     spiffe::{Name, SpiffeId},
     time::Timestamp,
 };
-use carrack_base::{
-    jwt::svid::{Claims, sign},
-    keys::pool::PoolError,
-};
+use carrack_base::jwt::svid::{Claims, sign};
+use carrack_keys::pool::PoolError;
 
 use super::{IssuanceService, TOKEN_IS_STALE};
 use crate::{cluster::clock_problems, issuance::jwt_keys::JwtKeys};

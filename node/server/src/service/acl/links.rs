@@ -13,13 +13,14 @@ use carrack_authority::{
     spiffe::Name,
     text::redacted::Redacted,
 };
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::acl::{
     IdentityFields, Link, NODE_TEMPLATE, SERVICE_TEMPLATE, ServiceIdentityEntry, TemplatedPolicyEntry,
 };
 use uuid::Uuid;
 
 use super::entries::policy_exists;
-use crate::service::{ServiceError, parse_service, parse_uuid};
+use crate::service::{ServiceError, parse_service};
 
 /// A reference to a policy or a role, by id or name.
 #[derive(Debug)]

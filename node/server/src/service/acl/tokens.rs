@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
-    access::acl::{AccessorId, RoleId, Token, annotations::WrittenForm, token::secret_digest},
+    access::acl::{
+        AccessorId, RoleId, Token, annotations::WrittenForm, secrets::EncryptedSecret, token::secret_digest,
+    },
     id::Revision,
     spiffe::{DEFAULT_NAMESPACE, Name},
     time::Timestamp,
 };
+use carrack_base::{identifiers::parse_uuid, keys::token_secrets::TokenCipher};
 use carrack_client::{
     acl::{IdentityFields, TokenRequest},
     value::Secret,
@@ -20,7 +23,10 @@ use super::{
     links::{Identities, LinkRef, identities, links, namespace, policies, roles},
     written_form,
 };
-use crate::service::{ServiceError, login::oidc, parse_uuid};
+use crate::{
+    context::ServerContext,
+    service::{ServiceError, login::oidc},
+};
 
 /// The minimum TTL of an expiring token. It matches Consul's `ACLTokenMinExpirationTTL`.
 const EXPIRATION_MIN: Duration = Duration::from_secs(60);
@@ -213,4 +219,17 @@ fn parse_time(text: &str) -> Result<Timestamp, ServiceError> {
     let date = OffsetDateTime::parse(text, &Rfc3339);
     date.map(Timestamp::from_date_time)
         .map_err(|_| ServiceError::Invalid("ExpirationTime is not a time in the form 2026-11-22T20:00:00Z".into()))
+}
+
+/// Encrypts a new token's secret, if the datacenter stores secrets.
+pub fn encrypt(
+    context: &ServerContext,
+    cipher: Option<&TokenCipher>,
+    accessor: AccessorId,
+    secret: &Uuid,
+) -> Result<Option<EncryptedSecret>, ServiceError> {
+    let Some(cipher) = cipher else { return Ok(None) };
+    let mut nonce = [0; 12];
+    context.entropy.fill(&mut nonce);
+    Ok(Some(cipher.encrypt(accessor, secret, nonce)?))
 }

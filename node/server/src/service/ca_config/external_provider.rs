@@ -29,7 +29,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::{AWS, HSM, PROVIDERS, VAULT};
-use crate::service::{ServiceError, Session};
+use crate::service::{RootSession, ServiceError};
 
 /// The changes that result from selecting a CA provider: the provider record to commit, and whether the root moves to
 /// another provider.
@@ -75,7 +75,7 @@ impl ProviderChoice {
 
     /// Selects an external provider with these settings, and checks that it is usable.
     pub(super) async fn external(
-        session: &dyn Session,
+        session: &dyn RootSession,
         state: &State,
         request: RootRequest,
         settings: &Settings,
@@ -90,7 +90,7 @@ impl ProviderChoice {
             return Ok(Self::default());
         }
 
-        let provider = session.server().providers.with_settings(settings.kind(), &settings);
+        let provider = session.root_keys().providers().with_settings(settings.kind(), &settings);
         // Put the provider's error last, because it may end with a policy for the operator to copy.
         let refused =
             |error: ProviderError| ServiceError::Invalid(format!("nothing was changed: {}", format_chain(&error)));
@@ -113,7 +113,7 @@ impl ProviderChoice {
     /// Returns the record of the active root's provider if that provider has moved: the settings name an unrecorded
     /// location, and the root's key is found there.
     async fn find_relocated<'a>(
-        session: &dyn Session,
+        session: &dyn RootSession,
         state: &'a State,
         settings: &Settings,
     ) -> Option<&'a ExternalProvider> {
@@ -126,7 +126,7 @@ impl ProviderChoice {
             return None;
         }
 
-        let provider = session.server().providers.with_settings(settings.kind(), settings);
+        let provider = session.root_keys().providers().with_settings(settings.kind(), settings);
         // Ignore errors here. The caller contacts the provider again, and reports the error then.
         provider.holds_key(active).await.is_ok_and(|holds| holds).then_some(&**record)
     }
@@ -134,7 +134,7 @@ impl ProviderChoice {
     /// Returns the provider record for `settings`, and the settings with omitted secrets restored. Reuses an existing
     /// record for the same location.
     pub fn prepare_record(
-        session: &dyn Session,
+        session: &dyn RootSession,
         state: &State,
         request: &RootRequest,
         settings: &Settings,
@@ -145,12 +145,12 @@ impl ProviderChoice {
     /// Returns the CA provider record for `settings`, and the settings with omitted secrets restored. Unlike
     /// [`Self::prepare_record`], it takes the record to replace as `existing` instead of looking it up.
     fn record(
-        session: &dyn Session,
+        session: &dyn RootSession,
         existing: Option<&ExternalProvider>,
         request: &RootRequest,
         settings: &Settings,
     ) -> Result<(PreparedProviderRecord, Settings), ServiceError> {
-        let providers = session.server().providers.external();
+        let providers = session.root_keys().providers().external();
         let unreadable = |error: ProviderError| ServiceError::Unavailable(format_chain(&error));
 
         let former = existing.map(|existing| providers.settings(existing)).transpose().map_err(unreadable)?;
@@ -171,12 +171,12 @@ impl ProviderChoice {
 
 /// Returns the command that stores an operator's provider settings, and records whether their credentials are new.
 pub fn provider_command(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     expected: Revision,
     provider: Box<ExternalProvider>,
 ) -> Result<Command, ServiceError> {
-    let providers = session.server().providers.external();
+    let providers = session.root_keys().providers().external();
     let settings = providers.settings(&provider).map_err(|error| ServiceError::Unavailable(format_chain(&error)))?;
 
     // An unreadable record must not block the move to another provider, so it counts as having the same credentials.

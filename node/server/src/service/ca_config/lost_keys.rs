@@ -1,19 +1,14 @@
 //! Restores the key of a root that a promotion or a recovery has left without one.
 
-use carrack_authority::{
-    Command, State,
-    id::KeyId,
-    recovery::takeover::RootKeyLocation,
-    roots::root::{Root, SealedKey},
-};
+use carrack_authority::{Command, State, id::KeyId, recovery::takeover::RootKeyLocation, roots::root::Root};
 use carrack_base::log;
 use carrack_client::ca::RootKeyRequest;
-use carrack_integrations::provider::{ProviderError, RootRequest, SealRecipients, external::Settings};
+use carrack_integrations::provider::{ProviderError, RootRequest, external::Settings};
 use carrack_ports::error_chain::format_chain;
 use zeroize::Zeroizing;
 
 use super::{ProviderChoice, provider_command};
-use crate::service::{ServiceError, Session};
+use crate::service::{RootSession, ServiceError, Session};
 
 pub const NOT_FORWARDED: &str = "a root key is not forwarded to another datacenter; send it to a server of the primary";
 
@@ -69,12 +64,12 @@ impl TryFrom<RootKeyRequest> for SuppliedKey {
 }
 
 /// Restores the key of a root. Does nothing if the key is not lost.
-pub async fn restore(session: &dyn Session, request: RootKeyRequest) -> Result<(), ServiceError> {
+pub async fn restore(session: &dyn RootSession, request: RootKeyRequest) -> Result<(), ServiceError> {
     restore_key(session, &request.try_into()?).await
 }
 
 /// Like [`restore`], for a validated key.
-pub async fn restore_key(session: &dyn Session, key: &SuppliedKey) -> Result<(), ServiceError> {
+pub async fn restore_key(session: &dyn RootSession, key: &SuppliedKey) -> Result<(), ServiceError> {
     let view = session.committed_view().await?;
     let state = view.state();
     if state.cluster().primary().is_some() {
@@ -92,7 +87,7 @@ pub async fn restore_key(session: &dyn Session, key: &SuppliedKey) -> Result<(),
 
 /// Returns the commands that restore the key of `root`. Fails if `source` does not have that key.
 pub async fn commands(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     root: &Root,
     source: KeySource<'_>,
@@ -103,13 +98,15 @@ pub async fn commands(
 
 /// Returns the location of the key of `root`, and the command that stores its provider if that is new.
 pub async fn prepare(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     root: &Root,
     source: KeySource<'_>,
 ) -> Result<(Option<Command>, RootKeyLocation), ServiceError> {
     let settings = match source {
-        KeySource::PrivateKey(pem) => return Ok((None, RootKeyLocation::Sealed(seal_key(session, state, root, pem)?))),
+        KeySource::PrivateKey(pem) => {
+            return Ok((None, RootKeyLocation::Sealed(session.root_keys().seal_key(state, root, pem)?)));
+        }
         KeySource::Provider(settings) => settings,
     };
 
@@ -117,7 +114,7 @@ pub async fn prepare(
     let request = RootRequest::new(state, cluster, session.now(), "restored");
     let (record, settings) = ProviderChoice::prepare_record(session, state, &request, settings)?;
 
-    let provider = session.server().providers.with_settings(settings.kind(), &settings);
+    let provider = session.root_keys().providers().with_settings(settings.kind(), &settings);
     provider.check_health(Some(root)).await.map_err(|error: ProviderError| {
         ServiceError::Invalid(format!(
             "the CA provider cannot sign with root {}: {}",
@@ -137,18 +134,4 @@ pub async fn commit(session: &dyn Session, commands: Vec<Command>) -> Result<(),
     }
     log::warn!("an operator restored the key of a root");
     Ok(())
-}
-
-/// Checks that `pem` is the private key of `root`, and seals it to the servers.
-pub fn seal_key(session: &dyn Session, state: &State, root: &Root, pem: &str) -> Result<SealedKey, ServiceError> {
-    let builtin = &session.server().builtin_provider;
-    let id = root.material.id;
-    builtin.signer_from_pem(&root.material, pem.as_bytes()).map_err(|error| {
-        ServiceError::Invalid(format!("PrivateKey is not the key of root {id}: {}", format_chain(&error)))
-    })?;
-
-    let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
-    let sealed =
-        builtin.seal_bytes(pem.as_bytes(), &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
-    sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
 }

@@ -2,12 +2,9 @@
 
 use std::{collections::BTreeMap, iter, net::IpAddr};
 
-use carrack_authority::{
-    catalog::{CatalogNode, Check, CheckKind, CheckStatus},
-    spiffe::{Name, TrustDomain},
-};
+use carrack_authority::catalog::{CatalogNode, Check, CheckKind, CheckStatus};
+use carrack_base::identifiers::node_id;
 use carrack_client::catalog::{CatalogEntry, HealthCheck, HealthEntry, NodeEntry, ServiceInstance};
-use sha2::{Digest, Sha256};
 
 use super::{CatalogReader, VisibleInstance};
 use crate::context::ServerIdentityInfo;
@@ -83,16 +80,6 @@ impl CatalogReader<'_> {
 
         iter::once(node_check(node)).chain(maintenance).collect()
     }
-}
-
-/// Returns the ID of a node, as a UUID. Consumers such as Traefik use it as a key. It depends only on the node's name
-/// and location, so every server and agent derives the same ID. Never change the derivation.
-pub fn node_id(trust_domain: &TrustDomain, datacenter: &Name, node: &str) -> String {
-    let digest = Sha256::digest(format!("carrack node v1\0{trust_domain}\0{datacenter}\0{node}"));
-
-    let mut bytes = [0; 16];
-    bytes.copy_from_slice(&digest[..16]);
-    uuid::Builder::from_custom_bytes(bytes).into_uuid().to_string()
 }
 
 /// Returns the tagged addresses that Consul gives a node without a separate WAN address.

@@ -9,11 +9,12 @@ use carrack_authority::{
     id::Revision,
     spiffe::Name,
 };
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::catalog::{
     NAME_PREFIX_MATCH, NEAR_AGENT, QueryFailoverRequest, QueryRequest, QueryServiceRequest, QueryTemplateRequest,
 };
 
-use crate::service::{ServiceError, Session, acl::links, parse_namespace, parse_service, parse_uuid, random_uuid};
+use crate::service::{ServiceError, Session, acl::links, parse_namespace, parse_service, random_uuid};
 
 /// Consul's message. Terraform's provider matches on it to detect a deleted query.
 const QUERY_NOT_FOUND: &str = "Query not found";

@@ -11,6 +11,7 @@ use carrack_authority::{
     },
     spiffe::Name,
 };
+use carrack_base::identifiers::parse_uuid;
 use carrack_client::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE};
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -27,7 +28,7 @@ use crate::{
             policies::PolicyDraft,
             roles::RoleDraft,
         },
-        parse_uuid, random_uuid,
+        random_uuid,
     },
 };
 

@@ -14,12 +14,10 @@ use carrack_client::{
     endpoints,
     import::{FinishedImport, MigrationStatus, UnreachedSecondary},
 };
+use carrack_http::forwarding::message::{AttestedCaller, ForwardedRequest};
 use futures::future::join_all;
 
-use crate::{
-    federation::forwarding::{AttestedCaller, ForwardedRequest},
-    service::{ServiceError, Session},
-};
+use crate::service::{ServiceError, Session};
 
 const SECONDARY_TIMEOUT: Duration = Duration::from_secs(10);
 

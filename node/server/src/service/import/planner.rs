@@ -26,6 +26,7 @@ use crate::{
     audit::objects,
     consul::{ConsulExport, MESH_GATEWAYS, UNREAD_CATALOG, text},
     context::ServerContext,
+    keys::TokenSecretKeys,
     service::ServiceError,
 };
 
@@ -74,6 +75,7 @@ impl From<ServiceError> for Refusal {
 
 pub(super) struct Planner<'a> {
     pub(super) context: &'a ServerContext,
+    pub(super) keys: &'a TokenSecretKeys,
     pub(super) export: &'a ConsulExport,
     /// The state before the import.
     pub(super) current: &'a State,
@@ -94,6 +96,7 @@ pub(super) struct Planner<'a> {
 impl<'a> Planner<'a> {
     pub(super) fn plan(
         context: &'a ServerContext,
+        keys: &'a TokenSecretKeys,
         current: &'a State,
         export: &'a ConsulExport,
     ) -> Result<(ImportReport, Vec<ImportChange>), ServiceError> {
@@ -104,6 +107,7 @@ impl<'a> Planner<'a> {
 
         let mut planner = Self {
             context,
+            keys,
             export,
             current,
             state: current.clone(),

@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 use crate::{
     consul::{ConsulExport, text},
     service::{
-        ServiceError, Session,
+        RootSession, ServiceError,
         ca_config::{CaConfigUpdate, store_written_config, write_update},
         rotation::{Mode, active_root, crl_sign_warning},
     },
@@ -56,7 +56,7 @@ pub(super) struct RootPlan {
 
 impl RootPlan {
     pub(super) async fn new(
-        session: &dyn Session,
+        session: &dyn RootSession,
         state: &State,
         export: &ConsulExport,
         report: &mut ImportReport,
@@ -71,7 +71,7 @@ impl RootPlan {
 
     async fn prepare(
         &mut self,
-        session: &dyn Session,
+        session: &dyn RootSession,
         state: &State,
         export: &ConsulExport,
         report: &mut ImportReport,
@@ -166,7 +166,7 @@ impl RootPlan {
         }
     }
 
-    pub(super) async fn apply(mut self, session: &dyn Session) -> Result<RootStatus, ServiceError> {
+    pub(super) async fn apply(mut self, session: &dyn RootSession) -> Result<RootStatus, ServiceError> {
         if let Some(update) = &self.takeover {
             write_update(session, update, None, Mode::Apply { allows_post_quantum: false }).await?;
         } else if let Some(settings) = self.settings {
@@ -203,7 +203,7 @@ fn report_retired_roots(state: &State, export: &ConsulExport, report: &mut Impor
 
 /// Without this check, a mount that lacks Consul's root would get a new one.
 async fn check_vault_holds_root(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     vault: &external::Settings,
     key: KeyId,
@@ -213,7 +213,7 @@ async fn check_vault_holds_root(
     let root = Root { material: NewRoot { id: key, certificate, ..active.material.clone() }, ..Root::clone(active) };
     vault.check().map_err(|reason| ServiceError::Invalid(reason.to_string()))?;
 
-    let cause = match session.server().providers.with_settings(vault.kind(), vault).holds_key(&root).await {
+    let cause = match session.root_keys().providers().with_settings(vault.kind(), vault).holds_key(&root).await {
         Ok(true) => return Ok(()),
         Ok(false) => "the mount does not have its key".into(),
         Err(error) => format_chain(&error),

@@ -22,13 +22,13 @@ use crate::{
     consul::{list, text},
     service::{
         ServiceError,
-        acl::{token_secrets, tokens::TokenDraft},
+        acl::tokens::{TokenDraft, encrypt},
     },
 };
 
 impl Planner<'_> {
     pub(super) fn tokens(&mut self) -> Result<(), ServiceError> {
-        let cipher = token_secrets::cipher(self.context, self.current)?;
+        let cipher = self.keys.cipher(self.current)?;
         let is_primary = self.current.cluster().primary().is_none();
         let tokens = self.export.tokens.iter().filter(|token| is_primary || token["Local"] == true);
 
@@ -95,7 +95,7 @@ impl Planner<'_> {
             .or_else(|| Some(self.login_expiry(accessor, method.as_ref()?)));
         token.auth_method = method;
 
-        let secret = token_secrets::encrypt(self.context, cipher, accessor, &secret)?;
+        let secret = encrypt(self.context, cipher, accessor, &secret)?;
         self.put_acl(AnnotatedObject { object: AclObject::Token(token), annotations: Annotations { form, secret } })
     }
 

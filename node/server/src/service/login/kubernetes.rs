@@ -6,15 +6,22 @@ use std::{collections::BTreeMap, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{State, access::login::AuthMethod, spiffe::Name};
-use carrack_base::{json_body, jwt::token::UnverifiedToken, log};
+use carrack_base::{
+    json_body,
+    jwt::{
+        platform_token::{REVIEW_TIMEOUT_MAX, TOKEN_BYTES_MAX},
+        token::UnverifiedToken,
+    },
+    log,
+};
 use carrack_client::value::GoDuration;
 use carrack_integrations::auth::{
     endpoint::RemoteEndpoint,
     kubernetes::{
-        KUBERNETES, KubernetesError, TOKEN_BYTES_MAX,
+        KUBERNETES, KubernetesError,
         account::{is_namespace, is_object_name},
         decode_ca_pem,
-        settings::{Settings, TIMEOUT_MAX, base_url},
+        settings::{Settings, base_url},
         signer::check_signer_name,
     },
 };
@@ -157,7 +164,7 @@ impl SettingsDraft {
                 "BoundAudiences must contain at most {AUDIENCES_MAX} strings, and none may be empty"
             )));
         }
-        if timeout.is_some_and(|timeout| !(Duration::from_secs(1)..=TIMEOUT_MAX).contains(&timeout)) {
+        if timeout.is_some_and(|timeout| !(Duration::from_secs(1)..=REVIEW_TIMEOUT_MAX).contains(&timeout)) {
             return Err(invalid_method("Timeout must be from 1s to 30s"));
         }
         if server_ca_namespaces.len() > SERVER_CA_NAMESPACES_MAX

@@ -5,11 +5,9 @@ use carrack_authority::{
     State,
     access::login::{AuthMethod, KUBERNETES, OIDC},
 };
-use carrack_base::{
-    keys::{sealed_text::SealedText, server_keys::ServerKeys},
-    log,
-};
+use carrack_base::log;
 use carrack_integrations::auth::{kubernetes, oidc};
+use carrack_keys::{sealed_text::SealedText, server_keys::MethodSecrets};
 use carrack_ports::error_chain::format_chain;
 use zeroize::Zeroizing;
 
@@ -70,7 +68,7 @@ impl MethodSecret {
     }
 
     /// Decrypts the secret. Logs the error and returns `None` if this server cannot.
-    pub fn unseal(&self, keys: &ServerKeys) -> Option<Zeroizing<String>> {
+    pub fn unseal(&self, keys: &MethodSecrets) -> Option<Zeroizing<String>> {
         let unsealed = keys.unseal_text(&self.sealed);
         if let Err(error) = &unsealed {
             let method = self.method.name.as_str();

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     context::ServerContext,
-    sealed_text::{KeyPurpose, TextKeyCache},
+    keys::text::TextKeyCache,
     service::{ServiceError, Session},
 };
 
@@ -49,12 +49,8 @@ pub struct SignInService {
 }
 
 impl SignInService {
-    pub fn new(providers: Oidc) -> Self {
-        Self {
-            providers: Arc::new(providers),
-            state_key: TextKeyCache::new(KeyPurpose::OidcState),
-            rate_limit: Mutex::default(),
-        }
+    pub fn new(providers: Oidc, state_key: TextKeyCache) -> Self {
+        Self { providers: Arc::new(providers), state_key, rate_limit: Mutex::default() }
     }
 }
 

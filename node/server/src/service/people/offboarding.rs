@@ -18,12 +18,13 @@ use carrack_client::{
     ca::UnreachedDatacenter,
     endpoints::SEARCH_PEOPLE,
 };
+use carrack_http::forwarding::message::{AttestedCaller, ForwardedRequest};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{Detail, PEOPLE_MAX, search};
 use crate::{
-    federation::forwarding::{AttestedCaller, ForwardedRequest, WanForwardError},
+    federation::forwarding::WanForwardError,
     service::{ServiceError, Session, leaf_revocation::unsearchable_datacenters},
     status::reports::shorten,
 };

@@ -13,7 +13,7 @@ use carrack_integrations::provider::{Providers, signing::sha1_key_id};
 use carrack_ports::error_chain::format_chain;
 
 use super::active_root;
-use crate::service::{ServiceError, Session, ca_config::HSM};
+use crate::service::{RootSession, ServiceError, ca_config::HSM};
 
 /// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_skip` allows a
 /// rotation without cross-signing. Returns `false` for an expired root, which cannot cross-sign.
@@ -113,13 +113,13 @@ pub fn provider_accepts_next_root(
 /// Checks whether the active root's provider can cross-sign right now. Fails if it cannot, because the rotation would
 /// stall at that step, unless `may_skip` allows a rotation without cross-signing.
 pub async fn probe_cross_signing(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     may_skip: bool,
     flag: &str,
 ) -> Result<bool, ServiceError> {
     let active = active_root(state)?;
-    let result = match session.server().providers.for_root(state, active) {
+    let result = match session.root_keys().providers().for_root(state, active) {
         Ok(provider) => provider.check_cross_signing(active).await,
         Err(error) => Err(error),
     };

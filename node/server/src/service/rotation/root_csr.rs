@@ -23,7 +23,7 @@ use super::{
     parse_key_type, post_quantum, review_next_root,
 };
 use crate::service::{
-    ServiceError, Session, SessionView,
+    RootSession, ServiceError, Session, SessionView,
     ca_config::{ProviderChoice, check_supplied_root, provider_command, read_settings},
 };
 
@@ -56,7 +56,7 @@ fn pending_request(state: &State) -> Result<&RequestedRoot, ServiceError> {
 }
 
 /// Generates a key and a CSR, or returns the pending CSR.
-pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<RootCsrResponse, ServiceError> {
+pub async fn create(session: &dyn RootSession, request: RootCsrRequest) -> Result<RootCsrResponse, ServiceError> {
     let key_kind = parse_key_type(request.key_type)?;
     let named = request.provider.map(|provider| provider.to_lowercase());
     let provider = named.clone().unwrap_or_else(|| BUILTIN.into());
@@ -94,7 +94,7 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
 
     let mut root_request = next_root(session, &view, "requested")?;
     root_request.key_kind = key_kind.unwrap_or(root_request.key_kind);
-    let providers = &session.server().providers;
+    let providers = session.root_keys().providers();
     let unavailable = |error: ProviderError| ServiceError::Unavailable(format_chain(&error));
     let provider = match settings {
         None => providers.by_name(state, BUILTIN).map_err(unavailable)?,
@@ -148,7 +148,7 @@ pub async fn discard(session: &dyn Session) -> Result<(), ServiceError> {
 
 /// Imports the certificate for the pending CSR, and starts a rotation to that root.
 pub async fn import(
-    session: &dyn Session,
+    session: &dyn RootSession,
     request: RootImportRequest,
     allows_post_quantum: bool,
 ) -> Result<RootImportResponse, ServiceError> {
@@ -166,7 +166,7 @@ pub async fn import(
     let requested = pending_request(state)?;
 
     let active = active_root(state)?;
-    let providers = &session.server().providers;
+    let providers = session.root_keys().providers();
     let times = (session.now(), state.roots().ca_config().config.leaf_ttl);
     let can_cross_sign =
         will_cross_sign(state, active, providers, times, is_forced, WITHOUT_CROSS_SIGNING_OPTION)? && !is_forced;

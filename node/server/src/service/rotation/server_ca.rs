@@ -13,6 +13,7 @@ use carrack_client::ca::{ServerCaRotationRequest, ServerCaRotationResponse};
 use carrack_ports::error_chain::format_chain;
 
 use crate::{
+    keys::ServerCaKey,
     leader::server_ca::operator_replacement,
     service::{ServiceError, Session},
 };
@@ -26,6 +27,7 @@ const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not c
 /// could have decrypted the current root key, so the request is idempotent.
 pub async fn rotate(
     session: &dyn Session,
+    key: &ServerCaKey,
     request: ServerCaRotationRequest,
 ) -> Result<ServerCaRotationResponse, ServiceError> {
     let removed = (request.removed_node > 0).then_some(NodeId(request.removed_node));
@@ -42,7 +44,7 @@ pub async fn rotate(
             session.propose(Command::SetSuccessionKey(None)).await?;
         }
 
-        let command = operator_replacement(&session.server().builtin_provider, state, session.now());
+        let command = operator_replacement(key, state, session.now());
         let proposed = session.propose(command.map_err(|error| ServiceError::Internal(format_chain(&*error)))?).await;
         // The leader also replaces the root after `ca revoke --server`, and may have won the race.
         if let (Err(ServiceError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {

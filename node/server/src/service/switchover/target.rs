@@ -15,26 +15,27 @@ use carrack_authority::{
     spiffe::Name,
     x509::{CertificateFacts, CsrLimits, RequestedName, VerifiedIssuerCsr, build_csr, chain::check_issuer},
 };
-use carrack_base::keys::serial::random_serial;
 use carrack_client::{
     switchover::{SwitchoverStepResponse, TargetStep, TargetStepRequest},
     warning::{Warning, WarningCode},
 };
 use carrack_integrations::provider::{CaProvider, IssuerToSign};
+use carrack_keys::serial::random_serial;
 use carrack_ports::error_chain::format_chain;
 
 use super::read_report;
 use crate::{
     context::ServerContext,
+    keys::RootKeys,
     reconciler::StepError,
     service::{
-        ServiceError, Session,
+        RootSession, ServiceError,
         ca_config::lost_keys::{self, KeySource, SuppliedKey},
     },
 };
 
 pub async fn perform(
-    session: &dyn Session,
+    session: &dyn RootSession,
     request: TargetStepRequest,
 ) -> Result<SwitchoverStepResponse, ServiceError> {
     let keys = request.root_keys.into_iter().map(SuppliedKey::try_from).collect::<Result<Vec<_>, _>>()?;
@@ -56,7 +57,7 @@ pub async fn perform(
 }
 
 /// Checks this datacenter and the active root's key, without signing.
-async fn plan(session: &dyn Session, state: &State, keys: &[SuppliedKey]) -> Result<(), ServiceError> {
+async fn plan(session: &dyn RootSession, state: &State, keys: &[SuppliedKey]) -> Result<(), ServiceError> {
     check_datacenter(state)?;
 
     let root = state.root_after_promotion()?;
@@ -80,7 +81,7 @@ fn check_datacenter(state: &State) -> Result<(), ServiceError> {
 }
 
 async fn verify(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     primary: &Name,
     keys: &[SuppliedKey],
@@ -104,15 +105,15 @@ async fn verify(
 
     match key_of(root, keys)? {
         KeySource::PrivateKey(pem) => {
-            let sealed_key = Some(lost_keys::seal_key(session, state, root, pem)?);
+            let sealed_key = Some(session.root_keys().seal_key(state, root, pem)?);
             let with_key = Root { material: NewRoot { sealed_key, ..root.material.clone() }, ..Root::clone(root) };
-            check_signature(session.server(), state, &*session.server().builtin_provider, &with_key).await?;
+            check_signature(session.server(), state, session.root_keys().builtin_provider(), &with_key).await?;
         }
         KeySource::Provider(settings) => {
             settings
                 .check()
                 .map_err(|reason| ServiceError::Invalid(format!("the CA provider is unusable: {reason}")))?;
-            let provider = session.server().providers.with_settings(settings.kind(), settings);
+            let provider = session.root_keys().providers().with_settings(settings.kind(), settings);
             check_signature(session.server(), state, &*provider, root).await?;
         }
     }
@@ -121,7 +122,7 @@ async fn verify(
 }
 
 async fn promote(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     primary: &Name,
     keys: &[SuppliedKey],
@@ -140,7 +141,7 @@ async fn promote(
 
 /// Stores the keys together with the promotion, so that the leader can finish the switchover without the operator.
 async fn promote_with_keys(
-    session: &dyn Session,
+    session: &dyn RootSession,
     state: &State,
     id: &SwitchoverId,
     active: &Root,
@@ -175,7 +176,7 @@ async fn promote_with_keys(
 }
 
 /// Stores the remaining keys in the promoted datacenter, and checks that its active root signs.
-async fn confirm(session: &dyn Session, keys: &[SuppliedKey]) -> Result<Vec<Warning>, ServiceError> {
+async fn confirm(session: &dyn RootSession, keys: &[SuppliedKey]) -> Result<Vec<Warning>, ServiceError> {
     let promoted = session.committed_view().await?;
     let Some(id) = promoted.state().recovery().switchover_in(SwitchoverPhase::Promoted) else {
         return match promoted.state().recovery().switchover_in(SwitchoverPhase::Confirmed) {
@@ -186,22 +187,30 @@ async fn confirm(session: &dyn Session, keys: &[SuppliedKey]) -> Result<Vec<Warn
     let warnings = store_keys(session, promoted.state(), keys).await?;
 
     let view = session.committed_view().await?;
-    check_active_root(session.server(), view.state()).await?;
+    check_active_root(session.server(), session.root_keys(), view.state()).await?;
 
     session.propose(SwitchoverCommand::Confirm(id.clone()).into()).await?;
     Ok(warnings)
 }
 
 /// Checks that this primary signs with the key that it has stored.
-pub(crate) async fn check_active_root(context: &ServerContext, state: &State) -> Result<(), ServiceError> {
+pub(crate) async fn check_active_root(
+    context: &ServerContext,
+    keys: &RootKeys,
+    state: &State,
+) -> Result<(), ServiceError> {
     let root = state.roots().mesh().active().ok_or_else(ServiceError::uninitialized)?;
-    let provider = context.providers.for_root(state, root);
+    let provider = keys.providers().for_root(state, root);
     let provider = provider.map_err(|error| ServiceError::Conflict(format_chain(&error)))?;
 
     check_signature(context, state, &*provider, root).await
 }
 
-async fn store_keys(session: &dyn Session, state: &State, keys: &[SuppliedKey]) -> Result<Vec<Warning>, ServiceError> {
+async fn store_keys(
+    session: &dyn RootSession,
+    state: &State,
+    keys: &[SuppliedKey],
+) -> Result<Vec<Warning>, ServiceError> {
     let mut warnings = Vec::new();
 
     for root in state.roots().mesh().bundle() {

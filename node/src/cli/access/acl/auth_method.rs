@@ -6,6 +6,12 @@ use std::path::{Path, PathBuf};
 
 use carrack_authority::access::login::OIDC;
 use carrack_base::{json_body, keys::public::blocks};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, LabeledValue, Output, or_dash},
+};
 use carrack_client::{
     Response,
     acl::{AuthMethodRequest, MethodEntry, NamespaceRuleEntry},
@@ -19,11 +25,7 @@ use crate::cli::{
         grants::{replace_if_set, require_change},
         print_deleted,
     },
-    client::Client,
     cluster::token::duration_text,
-    error::CliError,
-    files,
-    output::{Format, LabeledValue, Output, or_dash},
 };
 
 const KUBERNETES: &str = "kubernetes";

@@ -1,11 +1,16 @@
 //! `carrack acl binding-rule`: the rules that decide which identities and permissions a login receives.
 
-use std::path::PathBuf;
-
 use carrack_authority::text::error_text::counted;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    login_credential::LoginCredentialArgs,
+    namespace::{NamespaceSelection, is_in_selected_namespace, outside_namespace},
+    output::{Format, LabeledValue, Output, or_dash},
+};
 use carrack_client::{
     Preserved, Response,
-    acl::{BindingRuleRequest, BindingTestRequest, LoginRequest, RuleEntry},
+    acl::{BindingRuleRequest, BindingTestRequest, RuleEntry},
     endpoints::{
         CREATE_BINDING_RULE, DELETE_BINDING_RULE, LIST_BINDING_RULES, LIST_UNCHECKED_LOGINS, READ_BINDING_RULE,
         TEST_BINDING_RULES, UPDATE_BINDING_RULE,
@@ -18,13 +23,6 @@ pub(crate) use super::auth_method::MethodCommand;
 use super::{
     grants::{replace_if_set, require_change},
     print_deleted,
-};
-use crate::cli::{
-    access::namespace::scope::{NamespaceSelection, is_in_selected_namespace, outside_namespace},
-    client::Client,
-    error::CliError,
-    files,
-    output::{Format, LabeledValue, Output, or_dash},
 };
 
 /// The subcommands of `carrack acl binding-rule`.
@@ -118,27 +116,6 @@ impl TestArgs {
             }
         }
         Ok(BindingTestRequest { attributes: Some(attributes), ..request })
-    }
-}
-
-/// The credentials that a workload presents to log in: an auth method and a bearer token.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct LoginCredentialArgs {
-    /// Name of the auth method
-    #[arg(long, value_name = "NAME")]
-    pub(crate) method: String,
-    /// File with the workload's bearer token, a JWT signed by its platform
-    #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN)]
-    pub(crate) bearer_token_file: PathBuf,
-}
-
-/// The path at which Kubernetes mounts a pod's service account token.
-pub(crate) const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
-
-impl LoginCredentialArgs {
-    pub(crate) fn body(&self) -> Result<LoginRequest, CliError> {
-        let bearer_token = Some(files::text(&self.bearer_token_file)?.trim().to_owned().into());
-        Ok(LoginRequest { auth_method: Some(self.method.clone()), bearer_token, ..LoginRequest::default() })
     }
 }
 

@@ -1,11 +1,11 @@
 //! The flags with which `acl token update` and `acl role update` change policies, roles and identities.
 
 use carrack_authority::{spiffe::DEFAULT_NAMESPACE, text::redacted::Redacted};
+use carrack_cli::{error::CliError, output::Output};
 use carrack_client::acl::{IdentityFields, Link, NodeIdentityEntry, ServiceIdentityEntry, TenancyFields};
 use clap::Args;
 
 use super::grants::{link_names, links_by_name, node_identity, replace_unless_empty, service_identity};
-use crate::cli::{error::CliError, output::Output};
 
 /// The flags that change the policies and identities of a token or role.
 #[derive(Clone, Debug, Default, PartialEq, Args)]

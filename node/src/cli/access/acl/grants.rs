@@ -1,13 +1,12 @@
 //! The flags and output formatting that ACL tokens and roles share: policies, service identities and node identities.
 
 use carrack_authority::spiffe::{Name, SpiffeError};
+use carrack_cli::{
+    error::CliError,
+    namespace::{ServiceArg, ServiceNameFormat},
+};
 use carrack_client::acl::{IdentityFields, Link, NodeIdentityEntry, ServiceIdentityEntry, TenancyFields};
 use clap::Args;
-
-use crate::cli::{
-    access::namespace::scope::{ServiceArg, ServiceNameFormat},
-    error::CliError,
-};
 
 /// The flags that grant permissions to a new token or role.
 #[derive(Clone, Debug, Args)]

@@ -1,18 +1,18 @@
 //! `carrack acl offboard`: removes all access that descends from a person's sign-ins.
 
 use carrack_authority::text::error_text::counted;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, LabeledValue, Output, or_dash},
+};
 use carrack_client::{
     acl::{CredentialType, Offboarding, OffboardingRequest, PersonCredential},
     endpoints::OFFBOARD,
 };
 use clap::Args;
 
-use crate::cli::{
-    certificates::leaf::enforcement::Enforcement,
-    client::Client,
-    error::CliError,
-    output::{Format, LabeledValue, Output, or_dash},
-};
+use crate::cli::certificates::leaf::enforcement::Enforcement;
 
 /// The arguments of `carrack acl offboard`.
 #[derive(Clone, Debug, Args)]

@@ -1,5 +1,11 @@
 //! `carrack acl role`: manages roles, which are sets of policies and identities shared by many tokens.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    namespace::ServiceNameFormat,
+    output::{Format, LabeledValue, Output, or_dash},
+};
 use carrack_client::{
     Response,
     acl::{RoleEntry, RoleRequest},
@@ -14,12 +20,6 @@ use super::{
         require_change,
     },
     print_deleted, print_list,
-};
-use crate::cli::{
-    access::namespace::scope::ServiceNameFormat,
-    client::Client,
-    error::CliError,
-    output::{Format, LabeledValue, Output, or_dash},
 };
 
 /// The subcommands of `carrack acl role`.

@@ -1,16 +1,15 @@
 //! `carrack acl token-secrets`: shows and changes whether a datacenter stores token secrets.
 
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output},
+};
 use carrack_client::{
     acl::TokenSecretsSetting,
     endpoints::{READ_TOKEN_SECRETS, WRITE_TOKEN_SECRETS},
 };
 use clap::Subcommand;
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Output},
-};
 
 /// The subcommands of `carrack acl token-secrets`.
 #[derive(Clone, Debug, Subcommand)]

@@ -4,6 +4,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{id::RequestId, spiffe::DEFAULT_NAMESPACE, time::Timestamp};
 use carrack_base::{config::duration, system::SystemClock};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{
+        Format, Output, TableWidth,
+        table::{PREFIX_DIGITS_MIN, WIDTH_MAX},
+        visible,
+    },
+};
 use carrack_ports::WallClock;
 use carrack_server::{
     audit::{
@@ -16,18 +25,7 @@ use clap::Args;
 
 use super::{
     Selection,
-    sources::{
-        Source, Sources, {self},
-    },
-};
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{
-        Format, Output, TableWidth,
-        table::{PREFIX_DIGITS_MIN, WIDTH_MAX},
-        visible,
-    },
+    sources::{self, Source, Sources},
 };
 
 /// Interval between polls with `--follow`.

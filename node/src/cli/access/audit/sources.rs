@@ -7,6 +7,10 @@ use std::{
 };
 
 use carrack_base::{data_directory::AUDIT, input_file};
+use carrack_cli::{
+    client::Client,
+    error::{CliError, redaction::redact_secrets},
+};
 use carrack_client::{
     audit::AuditServers,
     endpoints::{LIST_AUDIT_SERVERS, READ_AUDIT_LOG},
@@ -17,10 +21,6 @@ use carrack_server::audit::{
 };
 
 use super::{Selection, file_lines::FileLines};
-use crate::cli::{
-    client::Client,
-    error::{CliError, redaction::redact_secrets},
-};
 
 /// The logs that a command reads.
 pub(super) struct Sources<'a> {
@@ -241,8 +241,12 @@ impl LocalFiles {
                 let advice =
                     if self.has_text { ", or is in an unsupported format; convert it to plain text" } else { "" };
                 let name = [path.display().to_string()];
-                let message =
-                    redact_secrets(&format!("{} has no audit record{advice}", name[0]), &name, &BTreeMap::new());
+                let message = redact_secrets(
+                    &format!("{} has no audit record{advice}", name[0]),
+                    &name,
+                    &BTreeMap::new(),
+                    |_| false,
+                );
                 if !self.has_record {
                     self.without_records.push(FileWithoutRecords { message, is_blank: !self.has_text });
                 }

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use carrack_cli::error::CliError;
+
 #[derive(Debug, thiserror::Error)]
 pub enum SignInError {
     #[error("the datacenter {datacenter} has no auth method of type oidc")]
@@ -51,5 +53,12 @@ impl SignInError {
             Self::CodeExpired => "run the command again for a new code",
             Self::NoRedirect => "try again; if your browser runs on another host, use --device",
         }
+    }
+}
+
+impl From<SignInError> for CliError {
+    fn from(error: SignInError) -> Self {
+        let next = error.advice();
+        Self::other(error, Some(next))
     }
 }

@@ -5,6 +5,14 @@ use std::{collections::BTreeMap, process::Stdio, time::Duration};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::spiffe::Name;
 use carrack_base::system::SystemEntropy;
+use carrack_cli::{
+    client::{
+        Client,
+        connection::{TOKEN_VARIABLES, first_variable},
+    },
+    error::CliError,
+    output::Output,
+};
 use carrack_client::{
     Response,
     endpoints::{LIST_OIDC_METHODS, OIDC_AUTH_URL, OIDC_CALLBACK, POLL_OIDC_DEVICE, START_OIDC_DEVICE},
@@ -26,14 +34,6 @@ use tokio::{
 use super::{
     SignInError,
     callback::{self, CallbackListener},
-};
-use crate::cli::{
-    client::{
-        Client,
-        connection::{TOKEN_VARIABLES, first_variable},
-    },
-    error::CliError,
-    output::Output,
 };
 
 /// Consul's default. The port is fixed, because some providers match it exactly.

@@ -3,12 +3,7 @@
 use std::collections::BTreeMap;
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-use carrack_client::oidc::SignInToken;
-use serde_json::json;
-
-use super::{discard_token, oidc::SignIn};
-use crate::cli::{
-    access::logout,
+use carrack_cli::{
     client::{
         Client,
         connection::{TOKEN_VARIABLES, first_variable},
@@ -17,6 +12,11 @@ use crate::cli::{
     error::CliError,
     output::{Format, Output},
 };
+use carrack_client::oidc::SignInToken;
+use serde_json::json;
+
+use super::{discard_token, oidc::SignIn};
+use crate::cli::access::logout;
 
 /// Called before the sign-in, so that the person does not authenticate in vain.
 pub(super) fn writable_login_file(environment: &BTreeMap<String, String>) -> Result<LoginFile, CliError> {

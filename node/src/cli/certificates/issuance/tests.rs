@@ -47,7 +47,7 @@ fn printed(sequence: u64, before: Digest) -> IssuanceEntry {
 }
 
 fn client() -> Client {
-    let arguments = crate::cli::client::connection::ConnectionArgs::default();
+    let arguments = carrack_cli::client::connection::ConnectionArgs::default();
     Client::new(arguments.resolve(&std::collections::BTreeMap::new()).expect("it is valid")).expect("a client")
 }
 

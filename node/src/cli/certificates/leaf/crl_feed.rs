@@ -13,6 +13,10 @@ use carrack_base::{
     crl_subscriptions::{CrlSubscriptions, ReportError, SubscriberReport},
     leaf_files::LeafFileWriter,
 };
+use carrack_cli::{
+    client::{BLOCKING_WAIT, Client},
+    error::CliError,
+};
 use carrack_client::{
     ca::{ClientHost, CrlChanges, CrlEntry, CrlSubscriptionRequest},
     endpoints::{READ_CRL_CHANGES, SUBSCRIBE_TO_CRLS},
@@ -23,10 +27,6 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 
 use super::{LeafGetArgs, host::name_with_host};
-use crate::cli::{
-    client::{BLOCKING_WAIT, Client},
-    error::CliError,
-};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 

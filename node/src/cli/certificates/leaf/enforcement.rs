@@ -3,6 +3,11 @@
 use std::{collections::BTreeSet, slice, time::Duration};
 
 use carrack_authority::{text::error_text::counted, time::format_short_duration};
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Merged, Output, visible},
+};
 use carrack_client::{
     ca::{CrlEnforcement, ENFORCEMENT_SERIALS_MAX, UnreachedDatacenter},
     endpoints::READ_CRL_ENFORCEMENT,
@@ -11,12 +16,6 @@ use futures::future::join_all;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-
-use crate::cli::{
-    client::Client,
-    error::CliError,
-    output::{Format, Merged, Output, visible},
-};
 
 /// Without `--watch`, how long the command waits until the issuers' servers have signed their CRLs.
 const SIGNING_WAIT: Duration = Duration::from_secs(3);

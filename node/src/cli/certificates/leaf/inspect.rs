@@ -1,5 +1,10 @@
 //! Parses X.509 certificates and prints their details.
 
+use carrack_cli::{
+    error::CliError,
+    files::NOT_PEM,
+    output::{LabeledValue, Output},
+};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
@@ -10,16 +15,6 @@ use x509_parser::{
     prelude::{ASN1Time, FromDer, X509Certificate},
     public_key::PublicKey,
 };
-
-use crate::cli::{
-    error::CliError,
-    output::{LabeledValue, Output},
-};
-
-/// The message for malformed PEM. The parser's own error is not used because it quotes the line, which may contain a
-/// private key.
-pub(crate) const NOT_PEM: &str = "the input is not valid PEM: the BEGIN line, the contents and the END line must be on \
-    separate lines, and every block needs an END line";
 
 /// The fields of an X.509 certificate, formatted for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

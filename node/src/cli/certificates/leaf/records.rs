@@ -4,6 +4,12 @@
 use std::time::Duration;
 
 use carrack_authority::spiffe::SpiffeId;
+use carrack_cli::{
+    client::{Client, split_page},
+    error::CliError,
+    namespace::{ServiceArg, is_identity_in_selected_namespace, outside_namespace},
+    output::{Format, Output, or_dash, visible},
+};
 use carrack_client::{
     Preserved,
     ca::{BulkRevocationRequest, LeafEntry, LeafRevocationRequest, LeavesResponse, RevocationEntry, RevokedLeaf},
@@ -16,12 +22,8 @@ use uuid::Uuid;
 
 use super::enforcement::Enforcement;
 use crate::cli::{
-    access::namespace::scope::{ServiceArg, is_identity_in_selected_namespace, outside_namespace},
     ca::confirmation::{Change, Confirmation},
-    client::{Client, split_page},
-    error::CliError,
     id_prefixes::is_prefix,
-    output::{Format, Output, or_dash, visible},
 };
 
 const REVOCATIONS_PER_PAGE: usize = 1000;

@@ -24,6 +24,11 @@ use carrack_base::{
     system::{SystemClock, SystemEntropy},
     telemetry::hardening::harden_process,
 };
+use carrack_cli::{
+    client::{BLOCKING_WAIT, Client},
+    error::{CliError, is_scheme_mismatch},
+    process::start_logs,
+};
 use carrack_client::{
     ca::RootsResponse,
     endpoints::{LIST_AGENT_ROOTS, READ_REVOCATION},
@@ -33,11 +38,6 @@ use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{LeafGetArgs, crl_feed, trust_report};
-use crate::cli::{
-    client::{BLOCKING_WAIT, Client},
-    error::{CliError, is_scheme_mismatch},
-    server::run::start_logs,
-};
 
 /// Minimum interval between checks whether renewal is due.
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -314,7 +314,7 @@ mod tests {
     use rustls::{CertificateError, InvalidMessage};
 
     use super::*;
-    use crate::cli::client::connection::Connection;
+    use carrack_cli::client::connection::Connection;
 
     /// Returns the error for a connection to a server that has just stopped.
     async fn connection_error(token: Option<&str>) -> CliError {

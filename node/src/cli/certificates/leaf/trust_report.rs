@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{id::KeyId, roots::party::REPORT_INTERVAL};
 use carrack_base::{crl_subscriptions::escape_name, leaf_files::LeafFileWriter};
+use carrack_cli::{client::Client, error::CliError};
 use carrack_client::{
     ca::{ClientHost, ProgramReportRequest},
     endpoints::REPORT_PROGRAM,
@@ -12,7 +13,6 @@ use carrack_ports::error_chain::format_chain;
 use tokio::time::timeout;
 
 use super::{LeafGetArgs, files_error, host::name_with_host};
-use crate::cli::{client::Client, error::CliError};
 
 /// Interval between reports while the servers refuse them.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,5 +1,6 @@
 //! `--auth-methods`: copies a former primary's auth methods and binding rules from its backup to the new primary.
 
+use carrack_cli::{client::Client, error::CliError, output::Output};
 use carrack_client::endpoints::{CREATE_BINDING_RULE, DELETE_AUTH_METHOD, LIST_AUTH_METHODS, WRITE_AUTH_METHOD};
 use carrack_server::{
     backup::recover::UnlockedBackup,
@@ -8,8 +9,6 @@ use carrack_server::{
         login::export::{ExportedMethod, export_auth_methods},
     },
 };
-
-use crate::cli::{client::Client, error::CliError, output::Output};
 
 /// The action for an auth method that the new primary lacks.
 #[derive(Clone, Copy)]

@@ -4,6 +4,11 @@ use std::{path::PathBuf, time::Duration};
 
 use carrack_authority::time::Timestamp;
 use carrack_base::keys::aws_lc::AwsLcKeyFactory;
+use carrack_cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output},
+};
 use carrack_client::{
     Response,
     backup::{PromotionRequest, PromotionResponse},
@@ -18,10 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::auth_methods::{self, CopyMode};
 use crate::cli::{
     ca::{restore_key, rotation::required_actions},
-    client::Client,
     cluster::snapshot::unlock,
-    error::CliError,
-    output::{Format, Output},
 };
 
 /// How long the command waits for the other secondaries. A dead one must not block the promotion.

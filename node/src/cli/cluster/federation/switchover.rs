@@ -7,6 +7,12 @@ use std::{
 };
 
 use carrack_authority::recovery::switchover::SwitchoverPhase;
+use carrack_cli::{
+    client::{BACKUP_TIMEOUT, Client},
+    error::CliError,
+    files,
+    output::{Format, Merged, Output},
+};
 use carrack_client::{
     Request,
     endpoints::{READ_SWITCHOVER, SAVE_BACKUP, STEP_SWITCHOVER_PRIMARY, STEP_SWITCHOVER_TARGET},
@@ -23,11 +29,7 @@ use tokio::time::{Instant, sleep};
 use super::auth_methods::{self, CopyMode};
 use crate::cli::{
     ca::restore_key,
-    client::{BACKUP_TIMEOUT, Client},
     cluster::snapshot::{unlock, unlock_archive},
-    error::CliError,
-    files,
-    output::{Format, Merged, Output},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -148,7 +150,7 @@ impl SwitchoverArguments {
         output: &mut Output<'_>,
     ) -> Result<UnlockedBackup, CliError> {
         let archive = fetch_backup(client, from).await?;
-        let unusable = |source| CliError::Backup { what: format!("the backup of `{from}`"), source: Box::new(source) };
+        let unusable = |source| CliError::failed(format!("cannot use the backup of `{from}`"), source);
         let backup = unlock_archive(&archive, recovery_key, unusable)?;
 
         // If the primary is lost before the promotion, this file has the only copy of the root key.

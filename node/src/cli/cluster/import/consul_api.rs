@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::access::acl::PolicyId;
+use carrack_cli::{client::Client, error::CliError};
 use carrack_client::{
     Endpoint, Request, Response,
     endpoints::{
@@ -19,7 +20,6 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::refusal;
-use crate::cli::{client::Client, error::CliError};
 
 const CONCURRENT_READS: usize = 8;
 

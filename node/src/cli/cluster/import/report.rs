@@ -1,11 +1,10 @@
 //! Prints the report of an import or of its plan.
 
-use carrack_client::import::{ImportReport, RootStatus};
-
-use crate::cli::{
+use carrack_cli::{
     error::CliError,
     output::{Format, Output, visible},
 };
+use carrack_client::import::{ImportReport, RootStatus};
 
 pub(super) fn print(report: &ImportReport, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {

@@ -6,13 +6,13 @@ use std::{
 };
 
 use carrack_authority::{State, time::format_short_duration};
-use carrack_base::{
-    keys::{
-        aws_lc::AwsLcKeyFactory,
-        sealing::{AgeSealer, SealingIdentity, read_identities},
-    },
-    system::SystemClock,
+use carrack_base::{keys::aws_lc::AwsLcKeyFactory, system::SystemClock};
+use carrack_cli::{
+    error::CliError,
+    files,
+    output::{Format, LabeledValue, Output},
 };
+use carrack_keys::sealing::{AgeSealer, SealingIdentity, read_identities};
 use carrack_ports::WallClock;
 use carrack_server::backup::{
     file::Backup,
@@ -21,11 +21,6 @@ use carrack_server::backup::{
 use serde::Serialize;
 
 use super::{find_backup, read_archive, unusable};
-use crate::cli::{
-    error::CliError,
-    files,
-    output::{Format, LabeledValue, Output},
-};
 
 /// The arguments of `carrack snapshot inspect`.
 #[derive(Clone, Debug, clap::Args)]

@@ -13,12 +13,16 @@ use carrack_authority::{
     x509::{CertificateFacts, pem},
 };
 use carrack_base::{
-    config::Purpose,
-    data_directory::is_recovered,
-    keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer},
-    system::SystemClock,
+    config::Purpose, data_directory::is_recovered, keys::aws_lc::AwsLcKeyFactory, system::SystemClock,
     telemetry::hardening::harden_process,
 };
+use carrack_cli::{
+    error::CliError,
+    files,
+    output::{Format, Output},
+    settings::{ConfigArgs, ServerFlags},
+};
+use carrack_keys::sealing::AgeSealer;
 use carrack_ports::WallClock;
 use carrack_server::{
     ServerPorts,
@@ -31,12 +35,6 @@ use super::{
     find_backup,
     inspect::{read_recovery_key, succession_warning},
     read_archive, unusable,
-};
-use crate::cli::{
-    error::CliError,
-    files,
-    output::{Format, Output},
-    server::settings::{ConfigArgs, ServerFlags},
 };
 
 /// A backup does not record whether its servers encrypted their keys, so every plaintext recovery gets this warning.
@@ -151,7 +149,7 @@ impl RecoverArguments {
 }
 
 fn failed(error: RecoverError) -> CliError {
-    CliError::Recover(Box::new(error))
+    CliError::failed("the datacenter was not recovered", error)
 }
 
 fn read_roots(path: &Path, backup: &UnlockedBackup) -> Result<Vec<NewRoot>, CliError> {

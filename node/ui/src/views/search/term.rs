@@ -1,7 +1,7 @@
 //! Interprets the text that a user has pasted into a search field.
 
-use carrack_api::http::parse_decimal_serial;
 use carrack_authority::{id::Serial, spiffe::SpiffeId, x509::leaf_name::LeafName};
+use carrack_base::identifiers::parse_decimal_serial;
 
 /// The number of hexadecimal digits in a serial number.
 const SERIAL_DIGITS: usize = 40;

@@ -9,11 +9,12 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
-use carrack_server::service::{parse_service, parse_uuid};
+use carrack_base::identifiers::parse_uuid;
+use carrack_http::{error::HttpError, serial_number::serial};
+use carrack_server::service::parse_service;
 use uuid::Uuid;
 
-use super::serial;
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::request::context::RequestContext;
 
 /// Agents renew a certificate at about half of its lifetime, so by this percentage the renewal is overdue.
 const RENEWED_BY_PERCENT: u32 = 75;

@@ -9,13 +9,14 @@ use carrack_authority::{
     id::Revision,
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
+use carrack_http::{error::HttpError, response::Reply};
 use carrack_server::{
     service::Session,
     status::{federation::last_contact, reports::exchange::poll_peers},
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
+use crate::http::request::context::RequestContext;
 
 /// How long the request waits for confirmations. A connected secondary confirms within two round trips and one commit.
 const WAIT_MAX: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     context::ServerContext,
-    sealed_text::{TextKey, TextNonce},
+    keys::text::{TextKey, TextNonce},
     service::{ServiceError, Session, login::missing_field},
 };
 
