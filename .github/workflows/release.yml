@@ -88,6 +88,12 @@ jobs:
       - name: Check that the binary runs on the base image
         run: docker run --rm --read-only "carrack:$ARCHITECTURE" --version
 
+      - name: Check the sidecars' image
+        run: |
+          docker build --file packaging/Containerfile --target sidecar --tag carrack-sidecar \
+            --build-arg "CARRACK_BUILD_COMMIT=${GITHUB_SHA:0:12}" .
+          docker run --rm --read-only carrack-sidecar --version
+
       - run: docker save --output "image-$ARCHITECTURE.tar" "carrack:$ARCHITECTURE"
 
       - uses: actions/upload-artifact@v7

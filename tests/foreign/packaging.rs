@@ -61,7 +61,8 @@ fn the_admission_webhook_injects_pods_of_a_real_api_server() {
 #[test]
 #[ignore = "run by .ci/full packaging"]
 fn unmodified_applications_get_mtls_from_a_label() {
-    run_with_cluster("test_transparent.py", &["--net"], &[("RELEASED_CARRACK", released::carrack())]);
+    let paths = [("RELEASED_CARRACK", released::carrack()), ("CARRACK_SIDECAR", binary::sidecar().into())];
+    run_with_cluster("test_transparent.py", &["--net"], &paths);
 }
 
 #[test]

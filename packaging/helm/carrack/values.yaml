@@ -182,6 +182,10 @@ injector:
   reinvoke: true
   # With false, there is no admission webhook, and you add the sidecars with `carrack inject`.
   webhook: true
+  # The repository of the sidecars' image, from the Containerfile's target `sidecar`. Default: image.repository.
+  imageRepository: ""
+  # The tag of that image, with an optional digest. Default: image.tag.
+  imageTag: ""
   # The cpu and memory of each sidecar. Default: {requests: {cpu: 10m, memory: 32Mi}}.
   resources: {}
   # How a name in an annotation becomes a service name. Default: "{name}.{namespace}", as in auth.defaultBindingRule.

@@ -122,7 +122,7 @@ class LocalCluster(Cluster):
 
     def install_transparent(self, values, packaging=PACKAGING, image=IMAGE):
         injector = {"enrollByLabel": True, "podNetworks": POD_NETWORKS, "serviceNetworks": SERVICE_NETWORKS}
-        self.install("carrack", {"injector": injector, **values}, packaging, image)
+        self.install("carrack", {**values, "injector": injector | values.get("injector", {})}, packaging, image)
 
         # The guides' commands use the CLI with the management token.
         token = self.call("GET", "/api/v1/namespaces/carrack/secrets/carrack-secrets")["data"]["management-token"]

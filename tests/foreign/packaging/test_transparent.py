@@ -19,6 +19,7 @@ from sandbox import get, run, wait_for
 
 MARKER = b"plaintext-marker"
 RELEASED_IMAGE = "carrack:released"
+SIDECAR_IMAGE = "carrack-sidecar:test"
 CONSUL = "consul.hashicorp.com/"
 # The number of further requests of each client that shows a steady state.
 STEADY_REQUESTS = 40
@@ -164,7 +165,7 @@ def startup_reason(worker):
 
 
 started_at = time.monotonic()
-cluster = LocalCluster(shop.PROGRAMS, {RELEASED_IMAGE: os.environ["RELEASED_CARRACK"]})
+cluster = LocalCluster(shop.PROGRAMS, {RELEASED_IMAGE: os.environ["RELEASED_CARRACK"], SIDECAR_IMAGE: os.environ["CARRACK_SIDECAR"]})
 kubelet, shell = cluster.kubelet, cluster.shell
 
 step("install the chart and the applications")
@@ -172,7 +173,7 @@ run("age-keygen", "-o", "recovery.key")
 recovery = {"recipients": [run("age-keygen", "-y", "recovery.key").stdout.strip()]}
 # Many debug builds share two cores.
 raft = ["--raft-heartbeat-interval=500ms", "--raft-election-timeout-min=3s", "--raft-election-timeout-max=6s"]
-cluster.install_transparent({"recovery": recovery, "server": {"extraArgs": raft}})
+cluster.install_transparent({"recovery": recovery, "server": {"extraArgs": raft}, "injector": {"imageRepository": "carrack-sidecar"}})
 
 tls_pem = shell("openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=reviews -keyout - -out -")
 cluster.apply("shop", shop.boutique() + shop.bookinfo(tls_pem) + shop.booksapp() + shop.database() + shop.etcd(Path("members").resolve()))
@@ -191,6 +192,7 @@ with no_failed_request():
     wait_for_status("the pending pods", lambda status: status["PendingPods"] == 14 and "rollout restart" in status["Commands"][0])
     restart()
 check_etcd()
+assert {it["image"] for it in pod("cart").spec["initContainers"]} == {SIDECAR_IMAGE}
 assert "permissive mode" in shell("carrack intention explain load.shop cart.shop")
 wait_for_diagnosis("load.shop cart.shop", 0, "is in permissive mode")
 

@@ -75,7 +75,10 @@
 {{- end }}
 {{- end }}
 {{- if $injector.webhook }}
-- {{ printf "--inject-image=%s" (include "carrack.image" .) | quote }}
+{{- if and $injector.imageRepository (not $injector.imageTag) (contains "@" (toString .Values.image.tag)) }}
+{{- fail "image.tag has a digest, which the sidecars' image does not share; set injector.imageTag" }}
+{{- end }}
+- {{ printf "--inject-image=%s:%s" ($injector.imageRepository | default .Values.image.repository) ($injector.imageTag | default .Values.image.tag | default .Chart.AppVersion) | quote }}
 - --inject-image-pull-policy={{ .Values.image.pullPolicy }}
 - --inject-server-url={{ include "carrack.url" . }}
 {{- with $injector.serviceName }}
