@@ -4,7 +4,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use carrack_api::http::{error::ERROR_CODE, request::parameters::BOOTSTRAP_SECRET};
 use carrack_authority::x509::pem;
 use carrack_base::{
     grpc_client::connect,
@@ -15,6 +14,7 @@ use carrack_base::{
     },
 };
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_http::{error::ERROR_CODE, request::parameters::BOOTSTRAP_SECRET};
 use carrack_ports::BoxedStream;
 use carrack_server::acme;
 use futures::{TryFutureExt, future::BoxFuture};

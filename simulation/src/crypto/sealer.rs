@@ -3,9 +3,8 @@
 
 use std::fmt;
 
-use carrack_base::keys::sealing::{
-    AgeSealer, Recipient, SEALED_BYTES_MAX, SealError, Sealer, SealingIdentity, check_sealable,
-};
+use carrack_base::keys::recipient::Recipient;
+use carrack_keys::sealing::{AgeSealer, SEALED_BYTES_MAX, SealError, Sealer, SealingIdentity, check_sealable};
 use zeroize::Zeroizing;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_base::keys::sealing::{Sealer, SealingIdentity};
+use carrack_keys::sealing::{Sealer, SealingIdentity};
 use rand::RngExt;
 
 use super::{FederationScenario, MeshScenario, ROOT_TTL, Scenario};

@@ -15,8 +15,7 @@ use std::{
 };
 
 use carrack_authority::spiffe::Name;
-use carrack_base::network::relay::RelayNetwork;
-use carrack_proxy::{HttpOptions, Proxy, ProxyOptions, ProxyPorts, Upstream};
+use carrack_proxy::{HttpOptions, Proxy, ProxyOptions, ProxyPorts, Upstream, network::RelayNetwork};
 use tokio::task::spawn_local;
 
 use super::{OPERATOR, agent::programs::FIRST_USER};

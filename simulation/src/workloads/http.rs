@@ -38,7 +38,7 @@ pub(super) struct Deployment {
     shared: Arc<RunContext>,
     instances: Vec<Proxy>,
     _client_proxy: Proxy,
-    /// A future that reads the metrics, for each proxy that `web` has had.
+    /// A future that reads the metrics, for each proxy that the run has had.
     metrics: Vec<LocalBoxFuture<'static, String>>,
 }
 
@@ -49,8 +49,9 @@ impl Deployment {
         let upstreams = vec![upstream.parse().expect("the simulated upstream is invalid")];
         let client_proxy = start_proxy(shared, API.1, ProxyOptions { upstreams, ..options_of(API.0) }).await;
 
+        let metrics = vec![read_metrics_later(&client_proxy)];
         let mut deployment =
-            Self { shared: shared.clone(), instances: Vec::new(), _client_proxy: client_proxy, metrics: Vec::new() };
+            Self { shared: shared.clone(), instances: Vec::new(), _client_proxy: client_proxy, metrics };
         for (index, (_, port)) in INSTANCE_PORTS.into_iter().enumerate() {
             spawn_local(application::run(shared.clone(), loopback(port)));
             deployment.start_instance(index).await;

@@ -4,15 +4,17 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use carrack_agent::server_connection::ServerLink;
+use carrack_agent_api::agent::Agent;
 use carrack_authority::spiffe::Name;
-use carrack_base::{config::agent::SocketSettings, live_traffic::REPORT_INTERVAL, network::relay::RelayNetwork};
+use carrack_base::{config::agent::SocketSettings, live_traffic::REPORT_INTERVAL};
 use carrack_proto::{
     agent::{Caller, PodCaller, Traffic, agents_client::AgentsClient},
     convert::mesh::encode,
     traffic::{Counts, Pair, Sample, Samples},
 };
-use carrack_proxy::{FollowPod, HttpOptions, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions};
-use carrack_startup::Agent;
+use carrack_proxy::{
+    FollowPod, HttpOptions, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions, network::RelayNetwork,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{POLL_INTERVAL, RESPONSE_TIMEOUT};

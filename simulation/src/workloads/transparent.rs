@@ -10,8 +10,10 @@ use std::{
 };
 
 use carrack_authority::transparent::EXPLICIT_PORT;
-use carrack_base::network::relay::{BoxedRelayStream, RelayNetwork};
-use carrack_proxy::{HttpOptions, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions, TransparentOptions};
+use carrack_proxy::{
+    HttpOptions, Proxy, ProxyOptions, ProxyPorts, RegistrationOptions, TransparentOptions,
+    network::{BoxedRelayStream, RelayNetwork},
+};
 use futures::future::join_all;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -10,6 +10,7 @@ use std::{
 use carrack_agent::{
     catalog::Registry, enroll::agent_token::AgentTokenText, leaf_cache::LeafCache, state_cache::StateCache,
 };
+use carrack_agent_api::agent::{Agent, AgentOptions, AgentPorts};
 use carrack_authority::{
     id::{FeatureLevel, KeyId},
     spiffe::Name,
@@ -19,7 +20,6 @@ use carrack_base::{
     telemetry::metrics::Metrics,
 };
 use carrack_ports::error_chain::format_chain;
-use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use rand::RngExt;
 use tokio::time::Instant;
 

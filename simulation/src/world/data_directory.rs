@@ -7,7 +7,6 @@ use carrack_base::{
     keys::store::{KeyStore, KeyStoreError},
 };
 use carrack_ports::Files;
-use carrack_raft::OpenEngine;
 
 use crate::disk::Disk;
 
@@ -21,10 +20,6 @@ impl StorageBackend for DiskDataDirectory {
 
     fn keys(&self) -> Result<Arc<dyn KeyStore>, KeyStoreError> {
         Ok(self.0.keys())
-    }
-
-    fn log(&self) -> OpenEngine {
-        self.0.engine()
     }
 
     fn snapshots(&self) -> io::Result<Arc<dyn Files>> {

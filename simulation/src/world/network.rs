@@ -6,11 +6,9 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
-use carrack_base::network::{
-    Listen, Network,
-    relay::{BoxedRelayStream, RelayListener, RelayNetwork},
-};
+use carrack_base::network::{Listen, Network};
 use carrack_ports::BoxedStream;
+use carrack_proxy::network::{BoxedRelayStream, RelayListener, RelayNetwork};
 use futures::future::{self, BoxFuture, FutureExt};
 use turmoil::net::{TcpListener, TcpStream};
 

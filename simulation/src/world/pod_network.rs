@@ -11,8 +11,8 @@ use std::{
 };
 
 use carrack_authority::transparent::{INBOUND_PORT, OUTBOUND_PORT, RULE_TEST_PORT};
-use carrack_base::network::relay::{BoxedRelayStream, RelayListener, RelayNetwork, RelayStream, TransportState};
 use carrack_ports::BoxedStream;
+use carrack_proxy::network::{BoxedRelayStream, RelayListener, RelayNetwork, RelayStream, TransportState};
 use futures::future::{BoxFuture, FutureExt, ready};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf, duplex},

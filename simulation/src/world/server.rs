@@ -15,10 +15,10 @@ use carrack_authority::{
 use carrack_base::{
     config::Config,
     data_directory::{DataDirectory, DirectoryState, StorageBackend},
-    keys::pool::InlineExecutor,
     open_files::OpenFileLimit,
     tls::tap::TapFactory,
 };
+use carrack_keys::{pool::InlineExecutor, server_keys::TlsKey};
 use carrack_ports::{Workers, error_chain::format_chain};
 use carrack_proto::stored::{
     self, Kind as StoredKind,
@@ -29,6 +29,7 @@ use carrack_server::{
     ServerPorts,
     context::ServerContext,
     enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
+    keys::ServerCaKey,
 };
 use carrack_startup::{Server as Node, StartMode};
 use futures::future::BoxFuture;
@@ -74,12 +75,20 @@ pub struct Server {
     process: Mutex<Process>,
 }
 
+/// The keys that an attacker on a running server can use.
+#[derive(Clone)]
+pub(crate) struct StolenKeys {
+    pub(crate) tls: TlsKey,
+    pub(crate) server_ca: ServerCaKey,
+}
+
 /// The state of a server's process.
 #[derive(Default)]
 struct Process {
     first_start: Option<FirstStart>,
     starts: u32,
     context: Option<Arc<ServerContext>>,
+    keys: Option<StolenKeys>,
     stop: Option<oneshot::Sender<()>>,
     work: Option<mpsc::Sender<Work>>,
     phase: Phase,
@@ -301,6 +310,11 @@ impl Server {
         self.process().context.clone()
     }
 
+    /// Returns `None` if the server is not running.
+    pub(crate) fn steal_keys(&self) -> Option<StolenKeys> {
+        self.process().keys.clone()
+    }
+
     /// Returns the lifecycle state of the server's process.
     pub fn phase(&self) -> Phase {
         self.process().phase.clone()
@@ -345,7 +359,7 @@ impl Server {
     /// Clears the process state after the server was killed.
     pub(super) fn killed(&self) {
         let mut process = self.process();
-        (process.context, process.stop, process.work) = (None, None, None);
+        (process.context, process.keys, process.stop, process.work) = (None, None, None, None);
         if !matches!(process.phase, Phase::Refused(_) | Phase::Fatal(_)) {
             process.phase = Phase::Off;
         }
@@ -434,6 +448,7 @@ impl Server {
         {
             let mut process = self.process();
             process.context = Some(node.context().clone());
+            process.keys = Some(StolenKeys { tls: node.keys().tls(), server_ca: node.keys().server_ca() });
             process.stop = Some(stop);
             process.work = Some(work);
             process.phase = Phase::Running;
@@ -458,7 +473,7 @@ impl Server {
 
         {
             let mut process = self.process();
-            (process.context, process.work) = (None, None);
+            (process.context, process.keys, process.work) = (None, None, None);
         }
         node.stop().await;
         worker.abort();
@@ -511,6 +526,10 @@ impl Server {
             api_servers: Arc::new(SimulatedApiServers { shared: shared.clone(), host: self.host.clone() }),
             identity_providers: Arc::new(shared.openid.clone()),
             open_files: OpenFileLimit::UNLIMITED,
+            log_engine: {
+                let disk = disk.clone();
+                Arc::new(move |_| disk.engine())
+            },
             open_storage: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
             workers: Arc::new(TaskWorkers),
             fatal,

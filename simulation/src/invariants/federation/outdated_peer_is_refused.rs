@@ -1,14 +1,21 @@
 //! Invariant: an agent or a datacenter that is older than the previous release is refused, and receives no rules. It
-//! would misread some of them, for example an intention that denies a port. The refusal names the feature level.
+//! would misread some of them, for example an intention that denies a port. The refusal names the feature level. No other
+//! peer is refused for its level.
 
 use carrack_authority::id::FeatureLevel;
 use carrack_proto::wan::{Cursor, FollowRequest, Table, wan_client::WanClient};
 use tokio::time::timeout;
 
+use super::role_model::DatacenterStatus;
 use crate::{
     invariants::revocation::revoked_server_cannot_fence::StolenConnection,
     workloads::RESPONSE_TIMEOUT,
-    world::{PRIMARY, agent::AgentHost, shared::RunContext},
+    world::{
+        PRIMARY,
+        agent::AgentHost,
+        datacenter_name,
+        shared::{RunContext, Violation},
+    },
 };
 
 pub(crate) const NAME: &str = "outdated_peer_is_refused";
@@ -52,6 +59,14 @@ pub(crate) async fn is_secondary_refused(shared: &RunContext, secondary: usize) 
         Ok(Err(status)) => names_level(status.message()),
         Err(_) => false,
     }
+}
+
+/// Checks the statuses of a federation that has no outdated peer.
+pub(crate) fn check_none_is_reported(statuses: &[DatacenterStatus]) -> Result<(), Violation> {
+    let Some(status) = statuses.iter().find(|status| status.reports("peer_too_old")) else { return Ok(()) };
+
+    let text = format!("{} reports `peer_too_old`, but no peer is outdated", datacenter_name(status.datacenter));
+    Err(Violation { invariant: NAME.into(), text })
 }
 
 fn names_level(error: &str) -> bool {

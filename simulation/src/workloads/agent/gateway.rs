@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use carrack_base::network::{Network, relay::RelayNetwork};
+use carrack_base::network::Network;
 use carrack_proxy::{
     Upstream,
     gateway::{CONNECTIONS_MAX, Gateway},
+    network::RelayNetwork,
 };
 use tokio::time::timeout;
 

@@ -9,14 +9,14 @@ use carrack_authority::{
     x509::{CertificateFacts, der, pem},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
-    network::relay::{BoxedRelayStream, RelayNetwork},
-    tls::{
-        clock::TlsClock,
-        mesh::{MeshTls, TrustUpdate},
-    },
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
+    tls::{clock::TlsClock, identity::ServerCredential},
 };
 use carrack_proto::workload::X509svid;
+use carrack_proxy::{
+    network::{BoxedRelayStream, RelayNetwork},
+    tls::mesh::{MeshTls, TrustUpdate},
+};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -8,13 +8,11 @@ use carrack_authority::{
     id::FeatureLevel,
     x509::{RequestedName, build_csr},
 };
-use carrack_base::{
-    keys::sealing::Sealer,
-    tls::{
-        client::{Alpn, ClientDialer, ServerRoots},
-        clock::TlsClock,
-    },
+use carrack_base::tls::{
+    client::{Alpn, ClientDialer, ServerRoots},
+    clock::TlsClock,
 };
+use carrack_keys::sealing::Sealer;
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
 use carrack_server::enroll::join_token::JoinTokenText;
 use futures::FutureExt;

@@ -85,7 +85,7 @@ impl Attacker {
             return None;
         }
 
-        let key_holder = self.worker.shared.servers[&stolen.host].context()?;
+        let key_holder = self.worker.shared.servers[&stolen.host].steal_keys()?;
         let root = stolen.root.clone();
         let key = self.new_key();
         let member = state.cluster().members().next()?.clone();
@@ -98,7 +98,7 @@ impl Attacker {
             ttl: FORGED_TTL,
             serial: Serial::from_random([8; 20]),
         };
-        let certificate = key_holder.builtin_provider.sign_server(&root, &to_sign).ok()?;
+        let certificate = key_holder.server_ca.sign_server(&root, &to_sign).ok()?;
         let presented = certified_key([&certificate.der, &root.material.certificate], &LeafKey(key));
 
         let result = timeout(GRPC_TIMEOUT, self.call(ServerPort::Raft, &host, Some(presented))).await;

@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use carrack_base::network::relay::{BoxedRelayStream, RelayListener, RelayNetwork};
+use carrack_proxy::network::{BoxedRelayStream, RelayListener, RelayNetwork};
 use futures::future::{self, BoxFuture, FutureExt};
 use rand::{RngExt, seq::IteratorRandom};
 use tokio::{

@@ -9,10 +9,8 @@ use std::{
     time::Duration,
 };
 
-use carrack_base::network::{
-    Network,
-    relay::{BoxedRelayStream, RelayListener, RelayNetwork},
-};
+use carrack_base::network::Network;
+use carrack_proxy::network::{BoxedRelayStream, RelayListener, RelayNetwork};
 use futures::future::{self, BoxFuture, FutureExt};
 use tokio::{io::AsyncReadExt, time::sleep};
 

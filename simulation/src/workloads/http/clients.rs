@@ -163,8 +163,11 @@ impl HttpClient {
             return Ok(response);
         }
 
+        self.shared.workload_record().http.connections.opened += 1;
         let sender = self.sender.insert(Sender::connect(self.version).await?);
-        sender.send(request).await?.ok_or_else(|| io::ErrorKind::ConnectionReset.into())
+        let response = sender.send(request).await?.ok_or(io::ErrorKind::ConnectionReset)?;
+        self.shared.workload_record().http.connections.answered += 1;
+        Ok(response)
     }
 }
 

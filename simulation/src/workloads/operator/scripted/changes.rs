@@ -9,7 +9,8 @@ use carrack_authority::{
     roots::root::RootPhase,
     x509::{CertificateFacts, pem},
 };
-use carrack_base::keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer};
+use carrack_base::keys::aws_lc::AwsLcKeyFactory;
+use carrack_keys::sealing::AgeSealer;
 use carrack_server::backup::{file::Backup, recover::UnlockedBackup, secrets};
 use rand::{RngExt, seq::IteratorRandom};
 use serde_json::{Value, json};

@@ -30,6 +30,7 @@ use crate::{
         change_model::{Change, ChangeModel},
         claims_gain_nothing,
         one_primary_or_reported::HistoryModel,
+        outdated_peer_is_refused,
         role_model::DatacenterStatus,
     },
     scenario::composed::Composition,
@@ -247,6 +248,7 @@ impl ComposedOperator<'_> {
         if let Some(liar) = self.composition.liar {
             claims_gain_nothing::check_followers(liar, &statuses)?;
         }
+        outdated_peer_is_refused::check_none_is_reported(&statuses)?;
         Ok(statuses)
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Outcome, STEP_TIMEOUT, ScriptedOperator};
 use crate::{
-    invariants::http::{drain_loses_no_request, model, request_counters_are_exact},
+    invariants::http::{connection_counters_agree, drain_loses_no_request, model, request_counters_are_exact},
     workloads::http::{
         self, API, Deployment, WEB,
         clients::{self, HttpClient},
@@ -54,7 +54,10 @@ impl ScriptedOperator {
         self.shared.workload_record().http.is_stopping = true;
         join_all(clients).await.into_iter().for_each(|exit| exit.expect("a client has panicked"));
         let observed = self.shared.workload_record().http.observed;
-        request_counters_are_exact::check(&self.shared, observed, &deployment.into_metrics().await);
+        let connections = self.shared.workload_record().http.connections;
+        let metrics = deployment.into_metrics().await;
+        request_counters_are_exact::check(&self.shared, observed, &metrics);
+        connection_counters_agree::check(&self.shared, connections, &metrics);
         Ok(())
     }
 

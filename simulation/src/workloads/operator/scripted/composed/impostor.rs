@@ -15,6 +15,7 @@ use carrack_base::{
         identity::ServerIdentity,
     },
 };
+use carrack_keys::server_keys::TlsKey;
 use carrack_proto::{
     stored::Kind,
     wan::{
@@ -44,8 +45,8 @@ pub(super) struct Impostor {
 
 impl Impostor {
     /// Copies the credentials of a running server.
-    pub(super) fn new(shared: &Arc<RunContext>, server: &ServerContext, report: &RoleReport) -> Self {
-        let credential = server.keys.server().expect("failed to read the server's key");
+    pub(super) fn new(shared: &Arc<RunContext>, server: &ServerContext, key: &TlsKey, report: &RoleReport) -> Self {
+        let credential = key.server().expect("failed to read the server's key");
         let identity = Arc::new(ServerIdentity::default());
         identity.set_credential(&credential.expect("the server has no key")).expect("the credential is invalid");
 

@@ -63,7 +63,8 @@ impl ComposedOperator<'_> {
         let state = context.replica.state().state.clone();
         let forgery = self.choose(&Forgery::possible(&state)).expect("there is no forgery");
         let report = forgery.report(&state);
-        let impostor = Impostor::new(&self.shared, &context, &report);
+        let keys = server.steal_keys().expect("a running server has keys");
+        let impostor = Impostor::new(&self.shared, &context, &keys.tls, &report);
         let mut client = ReportsClient::new(StolenConnection::open(&self.shared, context, primary).await?.0);
         self.script.note(format!("lets {} forge the statement {forgery:?}", server.host));
 

@@ -127,7 +127,10 @@ impl ComposedOperator<'_> {
             self.has_undeclared_rollback = true;
             self.changes.exempt_writes();
         }
-        if point.recoveries < self.restore_points[&datacenter].recoveries {
+
+        // The other datacenters still reject the servers that a recovery or a survivor has removed.
+        let has_removed_server = copies.iter().any(|(server, _)| self.removed.contains(&server.host));
+        if has_removed_server || point.recoveries < self.restore_points[&datacenter].recoveries {
             self.history.distrust_servers();
         }
 
