@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use carrack_base::keys::sealing::{AgeSealer, Sealer};
+use carrack_keys::sealing::{AgeSealer, Sealer};
 use tempfile::TempDir;
 
 use crate::{

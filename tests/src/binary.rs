@@ -8,6 +8,7 @@ use std::{
 
 /// The environment variable that selects the binary for the black-box tests. `.ci/full` sets it to the release build.
 const TEST_BINARY: &str = "CARRACK_TEST_BINARY";
+const TEST_SIDECAR: &str = "CARRACK_TEST_SIDECAR";
 /// The environment variable that selects the binary for the benchmarks, to compare two builds on one machine.
 const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
 
@@ -18,7 +19,13 @@ const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
 /// Panics if the build fails.
 pub fn carrack() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(build)
+    BUILT.get_or_init(|| build("carrack", if is_test() { TEST_BINARY } else { BENCH_BINARY }))
+}
+
+/// Like [`carrack()`], for the `carrack-sidecar` binary.
+pub fn sidecar() -> &'static Path {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    BUILT.get_or_init(|| build("carrack-sidecar", TEST_SIDECAR))
 }
 
 /// Returns whether [`carrack()`] is the unoptimized binary that the tests build.
@@ -32,21 +39,21 @@ pub fn target_directory() -> PathBuf {
     directory.parent().expect("the profile directory has no parent").into()
 }
 
-fn build() -> PathBuf {
-    if let Some(other) = std::env::var_os(if is_test() { TEST_BINARY } else { BENCH_BINARY }) {
+fn build(name: &str, variable: &str) -> PathBuf {
+    if let Some(other) = std::env::var_os(variable) {
         // Cargo runs tests in the package's directory, but the environment variable's path is relative to the
         // workspace.
         return workspace().join(other);
     }
 
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
+    cargo.args(["build", "--locked", "--quiet", "--bin", name]);
     if is_test() {
         // Cargo unifies features across the packages that it builds together. Selecting the workspace and one test
         // gives the same features as `cargo test --workspace`, so the dependencies are not rebuilt.
         cargo.args(["--workspace", "--test", "tidy"]);
     } else {
-        cargo.args(["--package", "carrack-benches", "--package", "carrack"]);
+        cargo.args(["--package", "carrack-benches", "--package", name]);
     }
     cargo.arg("--target-dir").arg(target_directory());
     if profile_directory().ends_with("release") {
@@ -54,8 +61,8 @@ fn build() -> PathBuf {
     }
 
     let status = cargo.current_dir(workspace()).status().expect("failed to start cargo");
-    assert!(status.success(), "failed to build carrack: cargo exited with {status}");
-    profile_directory().join("carrack")
+    assert!(status.success(), "failed to build {name}: cargo exited with {status}");
+    profile_directory().join(name)
 }
 
 /// The root of the workspace.

@@ -4,6 +4,7 @@ mod builder;
 
 use std::time::Duration;
 
+use carrack_authority::federation::Table;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -60,6 +61,23 @@ impl Cluster {
             let client = server.client().with_token(token);
             wait::until(&format!("{} to replicate the token", server.name), || client.read("/v1/acl/token/self?stale"));
         }
+    }
+
+    /// Waits until every replication stream on this secondary's leader is open, has no lag and reports no error. Each
+    /// stream reconnects with its own backoff, so a record in one table proves nothing about another table.
+    ///
+    /// # Panics
+    /// Panics on timeout.
+    #[track_caller]
+    pub fn wait_until_replicating(&self) {
+        wait::until("every replication stream to catch up", || {
+            let client = self.leader_server().client().with_token(&self.token);
+            let federation = client.read("/v1/carrack/federation?stale")?;
+            let streams = federation["Secondary"]["Streams"].as_array().ok_or("the response lists no streams")?;
+
+            let is_open = |stream: &Value| stream["Open"] == true && stream["Lag"] == 0 && stream["Trouble"].is_null();
+            wait::holds(streams.len() == Table::ALL.len() && streams.iter().all(is_open), || format!("{streams:?}"))
+        });
     }
 
     /// Creates a federation token for `datacenter`.

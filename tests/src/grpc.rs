@@ -11,13 +11,13 @@ use carrack_authority::{
     x509::{RequestedName, build_csr, pem},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     network::{Network, Tcp},
     system::SystemClock,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
-        identity::ServerIdentity,
+        identity::{ServerCredential, ServerIdentity},
     },
 };
 use carrack_ports::WallClock;

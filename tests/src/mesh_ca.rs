@@ -20,16 +20,14 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
-    keys::{
-        aws_lc::AwsLcKeyFactory, sealing::AgeSealer, secret::KeyFactory as _, server_keys::ServerKeys,
-        store::MemoryKeyStore,
-    },
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory as _, store::MemoryKeyStore},
     system::{SystemClock, SystemEntropy},
 };
 use carrack_integrations::provider::{
     BuiltinProvider, CaProvider as _, CrossCertToSign, IssuerToSign, RootHistory, RootRequest, SealRecipients,
     SuppliedRoot,
 };
+use carrack_keys::{sealing::AgeSealer, server_keys::ServerKeys};
 use carrack_ports::{Entropy as _, WallClock as _};
 use tokio::runtime::Runtime;
 

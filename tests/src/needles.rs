@@ -10,7 +10,7 @@ use base64::{
     Engine,
     engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD},
 };
-use carrack_base::keys::sealing::{AgeSealer, Sealer};
+use carrack_keys::sealing::{AgeSealer, Sealer};
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 
 /// The bytes that precede the private scalar in a PKCS#8 EC key (RFC 5915: version 1, 32 octets).

@@ -5,7 +5,7 @@
 use std::{fs, ops::RangeInclusive, os::unix::fs::PermissionsExt, path::Path, thread};
 
 use carrack_api::http::routes::ROUTES;
-use carrack_base::keys::sealing::{AgeSealer, Sealer};
+use carrack_keys::sealing::{AgeSealer, Sealer};
 use carrack_server::enroll::join_token::JoinTokenText;
 use carrack_tests::{
     cluster::Cluster,

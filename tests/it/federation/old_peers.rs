@@ -118,7 +118,9 @@ impl StoppedServer {
     async fn take_over(datacenter: &mut Datacenter) -> anyhow::Result<Self> {
         let context = context(datacenter);
         let identity = Arc::new(ServerIdentity::default());
-        identity.set_credential(&context.keys.server()?.context("the server has no certificate")?)?;
+        identity.set_credential(
+            &datacenter.nodes[0].running().keys().tls().server()?.context("the server has no certificate")?,
+        )?;
 
         let trust = Arc::new(WanTrust::new(context.identity.datacenter.clone(), context.identity.cluster));
         let state = state(datacenter);

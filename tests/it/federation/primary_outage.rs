@@ -3,8 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent_api::agent::{Agent, AgentOptions, AgentPorts};
 use carrack_authority::{federation::Table, issuance::issuer::IssuerPhase, time::Timestamp};
-use carrack_startup::{Agent, AgentOptions, AgentPorts, StartMode};
+use carrack_startup::StartMode;
 use carrack_tests::{
     http::{Http, HttpResponse},
     in_process::{Datacenter, SkewedClock, until},

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use carrack_authority::{access::acl::token::secret_digest, id::FeatureLevel, levels::readers::Reader};
-use carrack_server::federation::forwarding::{AttestedCaller, ForwardedRequest};
+use carrack_http::forwarding::message::{AttestedCaller, ForwardedRequest};
 use carrack_tests::{
     audit,
     cluster::Cluster,

@@ -5,8 +5,11 @@ use std::{fs, path::Path, time::Duration};
 
 use carrack_authority::{federation::Table, time::Timestamp};
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
-    tls::workload::{Workload, run_mtls_handshake},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
+    tls::{
+        identity::ServerCredential,
+        workload::{Workload, run_mtls_handshake},
+    },
 };
 use carrack_tests::{
     cluster::Cluster,
@@ -63,19 +66,6 @@ fn federation(server: &Server, token: &str) -> Result<Value, String> {
     server.client().with_token(token).read("/v1/carrack/federation?stale")
 }
 
-/// Waits until every replication stream on the secondary's leader is open, has no lag and reports no error.
-#[track_caller]
-fn wait_for_replication(secondary: &Cluster) {
-    wait::until("every replication stream to catch up", || {
-        let leader = secondary.leader();
-        let leader = secondary.servers.iter().find(|server| server.name == leader).ok_or("no leader")?;
-        let federation = federation(leader, &secondary.token)?;
-        let streams = federation["Secondary"]["Streams"].as_array().ok_or("the response lists no streams")?;
-        let is_open = |stream: &Value| stream["Open"] == true && stream["Lag"] == 0 && stream["Trouble"].is_null();
-        wait::holds(streams.len() == Table::ALL.len() && streams.iter().all(is_open), || format!("{streams:?}"))
-    });
-}
-
 /// Counts the full resyncs of a table that the cluster's servers have logged.
 fn count_full_resyncs(cluster: &Cluster) -> usize {
     cluster.servers.iter().map(|server| server.log().matches("starting a full resync").count()).sum()
@@ -101,7 +91,7 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     let wan = Wan::new(DELAY);
     let mut primary = Cluster::builder(3).wan(&wan).form();
     let mut secondary = Cluster::builder(3).secondary("dc2", &primary).form();
-    wait_for_replication(&secondary);
+    secondary.wait_until_replicating();
     assert_eq!(trust_domain(&primary), trust_domain(&secondary));
 
     let web = service(&primary, "web", directory.path());
@@ -172,7 +162,7 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     }
 
     wan.heal();
-    wait_for_replication(&secondary);
+    secondary.wait_until_replicating();
     secondary.wait_until_known(tokens::secret(&created));
     for server in &secondary.servers {
         wait::until("the token deletion to replicate", || {
@@ -328,7 +318,7 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     let wan = Wan::new(DELAY);
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    wait_for_replication(&secondary);
+    secondary.wait_until_replicating();
 
     let dc1_client = primary.any().client();
     let dc2_client = secondary.any().client();
@@ -414,7 +404,7 @@ fn a_stopping_primary_does_not_wait_for_replication_streams() {
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    wait_for_replication(&secondary);
+    secondary.wait_until_replicating();
 
     let server = &mut primary.servers[0];
     assert_eq!(server.stop().code(), Some(0), "{}", server.log_tail());
@@ -438,7 +428,7 @@ fn other_datacenters_refuse_a_removed_server_with_an_unexpired_certificate() {
     let wan = Wan::new(DELAY);
     let primary = Cluster::builder(3).wan(&wan).form();
     let secondary = Cluster::builder(3).secondary("dc2", &primary).form();
-    wait_for_replication(&secondary);
+    secondary.wait_until_replicating();
 
     for (cluster, other, other_datacenter) in [(&primary, &secondary, "dc2"), (&secondary, &primary, "dc1")] {
         let [removed, remaining] = [0, 1].map(|position| cluster.followers()[position].clone());
@@ -499,7 +489,7 @@ fn an_unreachable_primary_is_reported_as_one_problem_that_lists_the_tables() {
     let wan = Wan::new(DELAY);
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    wait_for_replication(&secondary);
+    secondary.wait_until_replicating();
 
     wan.cut();
     let tables = Table::ALL.map(|table| format!("`{table}`")).join(", ");
@@ -521,7 +511,7 @@ fn the_ca_configurations_modify_index_is_checked_against_the_primary() {
     let wan = Wan::new(DELAY);
     let primary = Cluster::builder(1).wan(&wan).form();
     let secondary = Cluster::builder(1).secondary("dc2", &primary).form();
-    wait_for_replication(&secondary);
+    secondary.wait_until_replicating();
 
     let path = "/v1/connect/ca/configuration";
     let client = secondary.client();

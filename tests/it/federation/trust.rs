@@ -210,6 +210,8 @@ fn intentions_are_suggested_from_observed_connections() {
     let edges = wait::until("the agent's report", || {
         let edges = manage(&["edges", "--format", "json"]).expect_json();
         wait::holds(edges.as_array().is_some_and(|edges| edges.len() == 2), || edges.to_string())?;
+        // An earlier report can show a connection that the agent allowed before it received the intention.
+        wait::holds(edges[0]["LastAllowed"] == false, || edges.to_string())?;
         Ok(edges)
     });
     assert_eq!((&edges[0]["Destination"], &edges[0]["LastAllowed"]), (&json!("cache"), &json!(false)));

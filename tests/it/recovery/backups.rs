@@ -11,7 +11,7 @@ mod sequences;
 mod switchover;
 mod withdrawals;
 
-use carrack_base::keys::sealing::{AgeSealer, Sealer};
+use carrack_keys::sealing::{AgeSealer, Sealer};
 use carrack_tests::{
     backup::Operator,
     cluster::Cluster,

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use carrack_base::keys::sealing::{AgeSealer, Sealer};
+use carrack_keys::sealing::{AgeSealer, Sealer};
 use carrack_tests::{cluster::Cluster, roots, wait};
 
 #[test]

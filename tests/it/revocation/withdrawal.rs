@@ -6,6 +6,7 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     http::{Http, get},
+    json::text,
     leaf::{expect_leaf, leaf_path},
     platform::Platform,
     rotation::{ca_status, rotate, wait_until_over},
@@ -86,7 +87,12 @@ fn a_tokens_certificates_are_revoked_in_every_datacenter_and_an_unreached_one_is
     for origin in [&primary, &secondary] {
         let (accessor, leaves) = create_token();
         let result = revoke(origin, &accessor);
-        assert_eq!((result["Revoked"].as_array().unwrap().len(), &result["UnreachedDatacenters"]), (2, &json!([])));
+        assert_eq!(result["UnreachedDatacenters"], json!([]));
+
+        // The secondary may replace its revoked leaf before the primary's search, which then revokes that one too.
+        let is_listed = |leaf: &Value| result["Revoked"].to_string().contains(text(&leaf["SerialNumber"]));
+        assert!(leaves.iter().all(is_listed) && !spared.iter().any(is_listed), "{result}");
+
         for cluster in [&primary, &secondary] {
             leaves.iter().for_each(|leaf| wait_for_decision(cluster, leaf, false));
             spared.iter().for_each(|leaf| wait_for_decision(cluster, leaf, true));

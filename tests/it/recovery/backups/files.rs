@@ -15,11 +15,8 @@ use carrack_authority::{
     state::StateRecord,
     x509::server::{ServerRootProfile, create_server_root},
 };
-use carrack_base::keys::{
-    aws_lc::AwsLcKeyFactory,
-    sealing::{AgeSealer, Sealer},
-    secret::KeyFactory,
-};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
+use carrack_keys::sealing::{AgeSealer, Sealer};
 use carrack_proto::stored::{self, Kind, Schema, backup::BackupHead};
 use carrack_server::backup::file::{self, Backup};
 use carrack_tests::{

@@ -3,10 +3,8 @@
 use std::fs;
 
 use carrack_authority::x509::{Usage, pem, verify_chain};
-use carrack_base::{
-    keys::sealing::{AgeSealer, Sealer, read_identities},
-    system::SystemClock,
-};
+use carrack_base::system::SystemClock;
+use carrack_keys::sealing::{AgeSealer, Sealer, read_identities};
 use carrack_ports::WallClock;
 use carrack_tests::{
     agent::Agent,
@@ -100,8 +98,8 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     let created = tokens::create(&promoted.client(), &json!({}));
     assert_eq!(roots::ids(&promoted)[0], first_root, "the root changed before dc3 was reattached");
 
-    reattach(&mut other, "dc3", &promoted);
     let first_leaves = hosts.each_ref().map(|host| new_leaf(host, "web")["SerialNumber"].clone());
+    reattach(&mut other, "dc3", &promoted);
     wait::until("both hosts to renew under the new root", || {
         expect_handshakes(&hosts);
         let is_renewed =
@@ -283,6 +281,8 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
     let switch = |from: &mut Cluster, name: &str, to: &Cluster| {
         let token = tokens::create(&from.client(), &json!({}));
         wait_for_token(to, &token, true);
+        // A reattachment erases the history of primaries, which the promotion needs to fence the old primary.
+        to.wait_until_replicating();
         let backup = operator.save(from, "primary.snap");
         let promote = ["federation", "promote", "--snapshot", &backup, "--recovery-key", &key];
         let plan = run_json(to, &[&promote[..], &["--plan"]].concat());

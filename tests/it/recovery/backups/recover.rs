@@ -57,6 +57,10 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     let serial = text(&new_leaf(&primary.client(), "stolen")["SerialNumber"]).to_owned();
     primary.carrack(&["leaf", "revoke", &serial]).expect_output();
     wait_for_token(&secondary, &leaked, false);
+    wait::until("the revocation to replicate", || {
+        let revoked = run_json(&secondary, &["leaf", "revoked"]).to_string();
+        wait::holds(revoked.contains(&serial), || revoked)
+    });
     let second_root = roots::ids(&primary).remove(0);
     wait::until("the secondary to drop the root", || {
         wait::holds(roots::ids(&secondary) == [&*second_root], String::new)

@@ -126,6 +126,12 @@ fn a_survivor_regains_withdrawals_and_safeguards_and_other_changes_are_listed() 
     delete_token(&dc1, &token);
     create_policy(&dc1, &dc2, "unreplicated");
     wait_for_token(&dc2, &token, false);
+
+    // Each table has its own stream, which reconnects in its own time if the stopped server had it.
+    wait::until("the revocation to replicate", || {
+        let revoked = run_json(&dc2, &["leaf", "revoked"]).to_string();
+        wait::holds(revoked.contains(text(&serial)), || revoked)
+    });
     wait::until("the restriction to replicate", || {
         wait::holds(run_json(&dc2, &["federation", "show"])["NoPromotion"] == true, String::new)
     });
@@ -166,6 +172,7 @@ fn a_survivor_reports_and_replaces_an_active_root_whose_taint_it_has_missed() {
 
     // The survivor regains the halt, which delays its response.
     dc1.carrack(&["ca", "halt"]).expect_output();
+    wait_for_problem(&dc2, "issuing_halted", "issuing is halted");
     go_on_alone(&mut dc1, "c");
     wait_for_problem(&dc1, "root_compromised", "is still active");
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use carrack_base::keys::sealing::{AgeSealer, Sealer, read_identities};
+use carrack_keys::sealing::{AgeSealer, Sealer, read_identities};
 use carrack_tests::{
     backup::Operator,
     cluster::Cluster,

@@ -66,6 +66,8 @@ fn an_older_and_then_a_newer_backup_lose_only_the_deleted_tokens() {
     wait_for_token(&secondary, &deleted, false);
 
     for (backup, name, has_token) in [(older, "first", false), (newer, "second", true)] {
+        // The second recovery needs the record of the first one, which replicates with the revocations.
+        secondary.wait_until_replicating();
         recover(&mut primary, &operator, &backup, name);
         point_to(&mut secondary, &primary);
         wait_for_problems(&primary, |problems| !problems.contains("has not connected"));
