@@ -84,7 +84,8 @@ def no_lost_requests():
 
     lines = responses()[start:]
     errors = [line for line in lines if not line.startswith("web-")]
-    assert not errors, f"{len(errors)} of {len(lines)} requests failed: {set(errors)}"
+    logs = "kubectl logs --namespace shop deployment/api --all-containers --timestamps --tail 200 | sort"
+    assert not errors, f"{len(errors)} of {len(lines)} requests failed: {set(errors)}\n{cluster.shell(logs)}"
     print(f"  {len(lines)} requests, none lost")
 
 

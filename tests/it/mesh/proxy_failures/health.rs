@@ -37,7 +37,7 @@ fn clients_avoid_an_instance_until_its_application_has_started() {
         EchoClient::connect(address).unwrap();
     }
     failing.wait_for_health([200, 200, 503]);
-    assert!(failing.get("/metrics").contains(r#"peer="",outcome="unavailable""#));
+    failing.wait_for_metric(r#"peer="",outcome="unavailable""#);
 
     start_echo_server_at(application);
     EchoClient::connect(only_failing).expect("the first connection after the application's start failed");
@@ -58,7 +58,7 @@ fn the_health_endpoints_track_the_agent_and_the_application_without_traffic() {
     host.agent.kill();
     instance.wait_for_health([200, 200, 503]);
     assert_reset_before_server_hello(instance.address);
-    assert!(instance.get("/metrics").contains(r#"peer="",outcome="undecided"} 1"#));
+    instance.wait_for_metric(r#"peer="",outcome="undecided"} 1"#);
 
     host.agent.start(None);
     instance.wait_for_health([200, 200, 200]);
@@ -81,7 +81,7 @@ fn denied_and_unauthenticated_clients_neither_reach_the_application_nor_mark_it_
         assert!(guest.reach(instance.address).is_err());
     }
 
-    assert!(instance.get("/metrics").contains(r#"outcome="denied"} 5"#));
+    instance.wait_for_metric(r#"outcome="denied"} 5"#);
     assert!(!instance.proxy.log().contains("is unavailable"), "{}", instance.proxy.log());
     application.set_nonblocking(true).unwrap();
     assert_eq!(application.accept().unwrap_err().kind(), ErrorKind::WouldBlock);

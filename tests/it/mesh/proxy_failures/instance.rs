@@ -35,6 +35,15 @@ impl Instance {
         self.monitoring.send("GET", path, None).expect("the monitoring listener did not respond").body
     }
 
+    /// A client can see the end of its connection before the proxy has counted it.
+    #[track_caller]
+    pub(super) fn wait_for_metric(&self, text: &str) {
+        wait::until(&format!("a metric with {text}"), || {
+            let metrics = self.get("/metrics");
+            wait::holds(metrics.contains(text), || metrics)
+        });
+    }
+
     /// Waits for the statuses of `/livez`, `/startupz` and `/readyz`.
     #[track_caller]
     pub(super) fn wait_for_health(&self, expected: [u16; 3]) {

@@ -93,13 +93,15 @@ fn a_partner_is_accepted_only_by_its_full_id_and_its_own_bundle() {
         assert!(client.reach(inbound).is_err(), "{:?}", client.facts(0).uris);
     }
 
-    let metrics_text = Http::new(metrics).send("GET", "/metrics", None).expect("failed to fetch the metrics").body;
     for labels in [
         format!(r#"direction="in",peer="{BILLING}",outcome="allowed""#),
         format!(r#"direction="in",peer="{PARTNER_API}",outcome="denied""#),
         format!(r#"direction="out",peer="{PARTNER_WEB}",outcome="allowed""#),
     ] {
-        assert!(metrics_text.contains(&labels), "{labels}: {metrics_text}");
+        wait::until(&format!("a metric with {labels}"), || {
+            let text = Http::new(metrics).send("GET", "/metrics", None)?.body;
+            wait::holds(text.contains(&labels), || text)
+        });
     }
 }
 
