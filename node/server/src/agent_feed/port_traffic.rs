@@ -56,12 +56,9 @@ impl PortTraffic {
         }
 
         let mesh = context.agent_feed.pod_watch.mesh();
-
-        // Such a port is listed until it allows any plaintext, so its omitted clients add nothing.
-        let outside_ports = BTreeSet::from_iter(report.uses.iter().filter_map(|port_use| {
-            let PortClient::NewPlaintext(address) = port_use.client else { return None };
-            (classify(&mesh, &pod.namespace, address, true) == Some(EdgeClient::Plaintext)).then_some(port_use.port)
-        }));
+        if omits_unlisted_clients(&mesh, &pod.namespace, &report) {
+            self.note_dropped(&pod.namespace);
+        }
 
         for port_use in report.uses.into_iter().take(PORT_EDGES_PER_REPORT_MAX) {
             let (client, address) = match port_use.client {
@@ -69,18 +66,7 @@ impl PortTraffic {
                 PortClient::DeniedRequests(service) => (Some(EdgeClient::DeniedRequests(service)), None),
                 PortClient::NewPlaintext(address) => (classify(&mesh, &pod.namespace, address, true), Some(address)),
                 PortClient::OpenPlaintext(address) => (classify(&mesh, &pod.namespace, address, false), Some(address)),
-                // The port may receive any plaintext, or its clients are about to be enrolled.
-                PortClient::OmittedPlaintext
-                    if allows_plaintext(&mesh, &pod.namespace, &report.account, port_use.port)
-                        || outside_ports.contains(&port_use.port)
-                        || mesh.is_in_rollout(&pod.namespace) =>
-                {
-                    continue;
-                }
-                PortClient::OmittedPlaintext | PortClient::Omitted => {
-                    self.note_dropped(&pod.namespace);
-                    continue;
-                }
+                PortClient::OmittedPlaintext | PortClient::Omitted => continue,
             };
             let Some(client) = client else { continue };
 
@@ -157,6 +143,28 @@ impl PortTraffic {
     }
 }
 
+/// Returns whether a report has omitted clients that could change what `carrack mtls status` lists.
+fn omits_unlisted_clients(mesh: &MeshSnapshot, namespace: &str, report: &PortReport) -> bool {
+    // Such a port is listed until it allows any plaintext, so its omitted clients add nothing.
+    let outside_ports = BTreeSet::from_iter(report.uses.iter().filter_map(|port_use| {
+        let PortClient::NewPlaintext(address) = port_use.client else { return None };
+        (classify(mesh, namespace, address, true) == Some(EdgeClient::Plaintext)).then_some(port_use.port)
+    }));
+
+    // The port may receive any plaintext, or its clients are about to be enrolled.
+    let needs_no_action = |port| {
+        allows_plaintext(mesh, namespace, &report.account, port)
+            || outside_ports.contains(&port)
+            || mesh.is_in_rollout(namespace)
+    };
+
+    report.uses.iter().any(|port_use| match port_use.client {
+        PortClient::OmittedPlaintext => !needs_no_action(port_use.port),
+        PortClient::Omitted => true,
+        _ => false,
+    })
+}
+
 /// Separates the plaintext that an enrollment causes from the plaintext that needs a port. Otherwise, the advice after
 /// the first rollout would be to open every port. Returns `None` for plaintext that needs no action.
 fn classify(mesh: &MeshSnapshot, namespace: &str, address: IpAddr, is_new: bool) -> Option<EdgeClient> {
@@ -200,6 +208,8 @@ fn allows_plaintext(mesh: &MeshSnapshot, namespace: &str, account: &str, port: u
 
 #[cfg(test)]
 mod tests {
+    use carrack_proto::convert::mesh::PortUse;
+
     use super::*;
 
     fn observe(traffic: &PortTraffic, namespace: &str, ports: u16) {
@@ -228,6 +238,21 @@ mod tests {
             tokio::time::advance(Duration::from_secs(5)).await;
         }
         assert_eq!(recorded.len(), 900);
+    }
+
+    #[test]
+    fn omitted_plaintext_clients_matter_only_on_a_port_that_is_not_listed_yet() {
+        let omits = |port, client| {
+            let outsider =
+                PortUse { port: 80, is_http: false, client: PortClient::NewPlaintext([192, 0, 2, 1].into()) };
+            let uses = vec![outsider, PortUse { port, is_http: false, client }];
+            let report = PortReport { service: Name::parse("service", "web").unwrap(), account: "web".into(), uses };
+            omits_unlisted_clients(&MeshSnapshot::default(), "shop", &report)
+        };
+
+        assert!(!omits(80, PortClient::OmittedPlaintext));
+        assert!(omits(81, PortClient::OmittedPlaintext));
+        assert!(omits(80, PortClient::Omitted));
     }
 
     #[tokio::test(start_paused = true)]

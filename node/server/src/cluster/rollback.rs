@@ -101,3 +101,57 @@ impl Task for RollbackTask {
         .boxed()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::{
+        federation::Datacenter,
+        id::FeatureLevel,
+        recovery::{command::RecoveryRecord, takeover::Rollback},
+        spiffe::Name,
+        state::{Cluster, StateRecord},
+        time::Timestamp,
+    };
+    use uuid::Uuid;
+
+    use super::*;
+
+    /// Returns the state of a federated primary, whose latest rollback has ended.
+    fn rolled_back_at(revision: Revision) -> State {
+        let cluster = Cluster {
+            id: Uuid::nil(),
+            datacenter: Name::parse("datacenter", "dc1").unwrap(),
+            trust_domain: "example.org".parse().unwrap(),
+            recovery: None,
+            feature_level: FeatureLevel::SUPPORTED,
+            is_halted: false,
+        };
+        let secondary = Datacenter {
+            name: Name::parse("datacenter", "dc2").unwrap(),
+            cluster: Uuid::max(),
+            server_roots: Vec::new(),
+            wan_addresses: Vec::new(),
+            is_primary: false,
+            joined_at: Timestamp::EPOCH,
+            created: Revision(1),
+            modified: Revision(1),
+        };
+        let rollback = Rollback { at: Timestamp::EPOCH, revision, position: None, secondaries: [].into() };
+
+        let records = [
+            StateRecord::Cluster(cluster.into()),
+            StateRecord::Datacenter(secondary.into()),
+            StateRecord::Recovery(RecoveryRecord::Rollback(rollback.into())),
+        ];
+        State::from_records(State::default().to_records().chain(records)).unwrap()
+    }
+
+    #[test]
+    fn a_state_from_before_the_rollback_is_held_even_after_the_marker_is_cleared() {
+        let pending = PendingRollback::new(Some(Revision(10)));
+        pending.is_marker_cleared.store(true, Ordering::Relaxed);
+
+        assert!(pending.hold_reason(&rolled_back_at(Revision(10))).is_some());
+        assert_eq!(pending.hold_reason(&rolled_back_at(Revision(11))), None);
+    }
+}
