@@ -184,7 +184,12 @@ fn routes_are_reloaded_and_open_connections_outlast_a_reload_and_a_stop() {
     gateway.write_routes(&format!("[routes]\n'b.test' = '{}'", destination(2)));
     gateway.process.signal(Signal::HUP);
     gateway.wait_for_metric("routes_outdated 0");
-    assert_eq!(["a.test", "b.test"].map(|name| gateway.reach(name)), [Ok(UNRECOGNIZED_NAME[0]), Ok(2)]);
+
+    // The gateway updates the metric before it replaces the routes.
+    wait::until("the new routes to apply", || {
+        let reached = ["a.test", "b.test"].map(|name| gateway.reach(name));
+        wait::holds(reached == [Ok(UNRECOGNIZED_NAME[0]), Ok(2)], || format!("{reached:?}"))
+    });
 
     let readiness = || gateway.monitoring.send("GET", "/readyz", None).map(|response| response.status);
     assert_eq!(readiness(), Ok(200));

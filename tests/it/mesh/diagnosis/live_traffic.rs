@@ -63,13 +63,19 @@ fn every_server_counts_each_request_and_denial_once_and_shows_a_missing_server()
     let denied = wait_for_edge(&datacenter, "batch", "web", |edge| edge["Failures"] == json!({ "denied": 53 }));
     assert_eq!((&denied["Verdict"], &denied["Unit"], total(&denied)), (&json!("deny"), &json!("connections"), 53));
 
-    let served = wait_for_edge(&datacenter, "api", "web", |edge| edge["Unit"] == "requests" && total(edge) == 40);
-    assert_eq!((&served["Failures"], &served["MTLS"]), (&json!({ "server_error": 10 }), &json!(true)));
+    // A request and its failure can arrive in different reports.
+    let served = wait_for_edge(&datacenter, "api", "web", |edge| {
+        edge["Unit"] == "requests" && total(edge) == 40 && edge["Failures"] == json!({ "server_error": 10 })
+    });
+    assert_eq!(served["MTLS"], true);
 
+    // A server omits the figures of a peer that responds slowly.
     let cluster = &datacenter.cluster;
     for server in &cluster.servers {
-        let table = server.carrack(&cluster.token, &["edges", "web", "--live"]).expect_output();
-        assert!(table.contains("53 denied") && table.contains("10 server error"), "{table}");
+        wait::until(&format!("server {} to show the merged figures", server.name), || {
+            let table = server.carrack(&cluster.token, &["edges", "web", "--live"]).expect_output();
+            wait::holds(table.contains("53 denied") && table.contains("10 server error"), || table)
+        });
     }
 
     wait_for_edge(&datacenter, "api", "web", |edge| {
