@@ -27,8 +27,8 @@ pub(super) fn wait_for_edge(
     })
 }
 
-fn total(edge: &Value) -> u64 {
-    edge["Minutes"].as_array().into_iter().flatten().filter_map(|minute| minute["Total"].as_u64()).sum()
+fn sum_of_minutes(edge: &Value, field: &str) -> u64 {
+    edge["Minutes"].as_array().into_iter().flatten().filter_map(|minute| minute[field].as_u64()).sum()
 }
 
 #[test]
@@ -61,11 +61,14 @@ fn every_server_counts_each_request_and_denial_once_and_shows_a_missing_server()
     wait_for_denials(53);
 
     let denied = wait_for_edge(&datacenter, "batch", "web", |edge| edge["Failures"] == json!({ "denied": 53 }));
-    assert_eq!((&denied["Verdict"], &denied["Unit"], total(&denied)), (&json!("deny"), &json!("connections"), 53));
+    assert_eq!((&denied["Verdict"], &denied["Unit"]), (&json!("deny"), &json!("connections")));
+    assert_eq!(sum_of_minutes(&denied, "Failed"), 53);
 
     // A request and its failure can arrive in different reports.
     let served = wait_for_edge(&datacenter, "api", "web", |edge| {
-        edge["Unit"] == "requests" && total(edge) == 40 && edge["Failures"] == json!({ "server_error": 10 })
+        edge["Unit"] == "requests"
+            && sum_of_minutes(edge, "Total") == 40
+            && edge["Failures"] == json!({ "server_error": 10 })
     });
     assert_eq!(served["MTLS"], true);
 

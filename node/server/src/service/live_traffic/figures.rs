@@ -28,6 +28,12 @@ impl BothSides {
         }
     }
 
+    fn plus(mut self, other: &Self) -> Self {
+        self.source.add(&other.source);
+        self.destination.add(&other.destination);
+        self
+    }
+
     /// Counts a failure once, although both sides may have reported it.
     pub(super) fn failures_of(&self, cause: Cause) -> u64 {
         let source = self.source.failures_of(cause);
@@ -53,6 +59,15 @@ impl BothSides {
         let connections = self.source.connections.max(self.destination.connections).into();
         let total = if counts_requests { u64::from(self.destination.requests) + refused } else { connections };
         (total.max(failed), failed)
+    }
+
+    /// Like [`Self::totals`], without what the other side has already reported in the `previous` period.
+    fn totals_after(&self, previous: &Self, counts_requests: bool) -> (u64, u64) {
+        let (total_before, failed_before) = previous.totals(counts_requests);
+        let (total, failed) = previous.plus(self).totals(counts_requests);
+
+        let failed = failed.saturating_sub(failed_before);
+        (total.saturating_sub(total_before).max(failed), failed)
     }
 
     const fn has_gap(&self) -> bool {
@@ -147,12 +162,7 @@ impl EdgeCounts {
     }
 
     fn history(&self) -> BothSides {
-        let mut history = BothSides::default();
-        for minute in &self.minutes {
-            history.add(Role::Source, &minute.source);
-            history.add(Role::Destination, &minute.destination);
-        }
-        history
+        self.minutes.iter().fold(BothSides::default(), BothSides::plus)
     }
 
     fn describe_minutes(&self, counts_requests: bool, gaps: &Gaps, now: Timestamp) -> Vec<TrafficMinute> {
@@ -164,7 +174,8 @@ impl EdgeCounts {
             let lacks_server = minute <= minute_of(gaps.complete_since);
             let lacks_agent = self.silent_since.is_some_and(|time| minute >= minute_of(time));
 
-            let (total, failed) = counts.totals(counts_requests);
+            let previous = self.minutes.get(distance + 1).copied().unwrap_or_default();
+            let (total, failed) = counts.totals_after(&previous, counts_requests);
             described.push(TrafficMinute { total, failed, has_gap: counts.has_gap() || lacks_server || lacks_agent });
         }
         described
@@ -221,6 +232,21 @@ mod tests {
 
         assert_eq!(edge.failures, [("denied".into(), 5), ("reset".into(), 1)].into());
         assert_eq!((edge.rate, edge.success_rate, edge.health), (Some(2.0), Some(0.7), EdgeHealth::Degraded));
+    }
+
+    #[test]
+    fn denials_that_the_sides_report_in_different_minutes_count_once() {
+        let mut merged = EdgeCounts::default();
+        for (role, cause, distance) in
+            [(Role::Source, Cause::Reset, 3), (Role::Destination, Cause::Denied, 2), (Role::Source, Cause::Reset, 0)]
+        {
+            let minutes = [(distance, counts(5, 0, &[(cause, 5)]).to_wire())].into();
+            merged.add(role, &Series { minutes, ..Series::default() }, None);
+        }
+
+        let minutes = merged.into_edge(&Gaps::default(), NOW).minutes;
+        let latest = Vec::from_iter(minutes[MINUTES - 4..].iter().map(|minute| (minute.total, minute.failed)));
+        assert_eq!(latest, [(5, 5), (0, 0), (0, 0), (5, 5)]);
     }
 
     #[test]
