@@ -163,7 +163,11 @@ fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() 
         let client = server.client().with_token(&primary.token);
         send(&client, "POST", "/v1/agent/connect/authorize", Some(&request)).json()["Authorized"] == true
     };
-    assert_eq!([&own, &other].map(|leaf| is_allowed(primary.any(), leaf)), [true, false]);
+    // The command succeeds even if the primary does not respond in time.
+    wait::until("the revocation to reach the primary", || {
+        wait::holds(!is_allowed(primary.any(), &other), || "the secondary's leaf is still authorized".into())
+    });
+    assert!(is_allowed(primary.any(), &own), "the revocation affected the primary's leaf");
 
     expect_leaf(&primary_agent.client().with_token(&primary.token), "api");
     let server = &mut primary.servers[0];

@@ -121,6 +121,7 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
     }
 
     let auditor = tokens::create(&client, &json!({ "Policies": [{ "Name": "p" }] }));
+    secondary.wait_until_known(tokens::secret(&auditor));
     let listed = agent.command(tokens::secret(&auditor), &["audit", "list"]).run();
     assert!(listed.expect_output().contains("agent-token.create"));
 }
