@@ -184,7 +184,7 @@ impl Mesh {
             });
         }
 
-        Ok(Traffic { samples: encode(&Samples { samples }), ..traffic_to_wire(&flows) })
+        Ok(Traffic { samples: encode(&Samples { samples, ..Samples::default() }), ..traffic_to_wire(&flows) })
     }
 }
 

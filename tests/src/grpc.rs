@@ -22,7 +22,7 @@ use carrack_base::{
 };
 use carrack_ports::WallClock;
 use carrack_proto::{
-    agent::{JoinRequest, agents_client::AgentsClient},
+    agent::{JoinRequest, Traffic, agents_client::AgentsClient},
     convert::agent::READS_KEY,
     server::{SignRequest, SignResponse, certificates_client::CertificatesClient},
 };
@@ -32,7 +32,7 @@ use tonic::{
     transport::{Channel, Endpoint, Uri},
 };
 
-use crate::{http::runtime, server::Server};
+use crate::{cluster::Cluster, http::runtime, server::Server};
 
 /// Connects to a server's gRPC port.
 pub async fn connect(address: &str, roots: ServerRoots) -> anyhow::Result<CertificatesClient<Channel>> {
@@ -63,6 +63,19 @@ pub async fn join_agent(address: &str, token: &AgentTokenText) -> anyhow::Result
     let chain = std::iter::once(&response.certificate).chain(&response.chain).map(|der| Der::from(der.as_ref()));
     let chain: Vec<Der> = chain.collect();
     Ok(ServerCredential { key, chain_pem: pem::encode_certificates(chain.iter()) })
+}
+
+/// Joins as the agent `node`, which holds no service's certificate, and sends one traffic report.
+pub fn report_as_new_agent(cluster: &Cluster, node: &str, report: Traffic) -> anyhow::Result<()> {
+    let roots = ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
+    let address = cluster.any().grpc.to_string();
+    let token = cluster.agent_token(node).parse()?;
+
+    runtime().block_on(async {
+        let credential = join_agent(&address, &token).await?;
+        AgentsClient::new(connect_agent(&address, roots, &credential).await?).report(report).await?;
+        Ok(())
+    })
 }
 
 /// Opens an mTLS channel with an agent's client certificate.

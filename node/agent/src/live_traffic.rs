@@ -82,6 +82,11 @@ impl LiveTraffic {
         counts
     }
 
+    /// Removes and returns up to `limit` of the namespaces whose pairs were omitted.
+    pub(crate) fn take_full_namespaces(&self, limit: usize) -> Vec<String> {
+        self.pairs.lock().full_namespaces.take(limit)
+    }
+
     /// Replaces counts that no server has received. Sent later, they would appear as a burst.
     pub(crate) fn record_gap(&self, lost: impl Iterator<Item = (Pair, Counts)>, period: Duration) {
         let mut pairs = self.pairs.lock();

@@ -57,7 +57,8 @@ pub async fn report(link: &ServerLink, traffic: &Traffic, live: &LiveTraffic) {
         }
 
         let mut counts = Vec::from_iter(live.take_counts());
-        if let Err(status) = send_reports(link, traffic, &mut counts).await {
+        let full_namespaces = live.take_full_namespaces(DROPPED_NAMESPACES_MAX);
+        if let Err(status) = send_reports(link, traffic, &mut counts, full_namespaces).await {
             log::debug!(reason = failure_reason(&status), "cannot send the traffic report; retrying later");
             live.record_gap(counts.into_iter(), period);
         }
@@ -65,10 +66,15 @@ pub async fn report(link: &ServerLink, traffic: &Traffic, live: &LiveTraffic) {
 }
 
 /// After an error, `traffic` has its flows again, and `counts` keeps those that were not sent.
-async fn send_reports(link: &ServerLink, traffic: &Traffic, counts: &mut Vec<(Pair, Counts)>) -> Result<(), Status> {
+async fn send_reports(
+    link: &ServerLink,
+    traffic: &Traffic,
+    counts: &mut Vec<(Pair, Counts)>,
+    full_namespaces: Vec<String>,
+) -> Result<(), Status> {
     let ports = traffic.take_ports();
     let encoded_ports = ports.as_ref().map(|ports| mesh::encode(&mesh::port_report_to_wire(ports))).unwrap_or_default();
-    let first = first_samples(counts);
+    let first = Samples { full_namespaces, ..first_samples(counts) };
     let samples = mesh::encode(&first);
     let flows = take_flows(traffic, REPORT_BYTES_MAX.saturating_sub(encoded_ports.len() + samples.len()));
     let dropped = traffic.take_dropped(DROPPED_NAMESPACES_MAX);
@@ -116,7 +122,7 @@ fn first_samples(counts: &[(Pair, Counts)]) -> Samples {
             break;
         }
     }
-    Samples { samples }
+    Samples { samples, ..Samples::default() }
 }
 
 /// Removes the flows for one report.

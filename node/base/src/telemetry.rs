@@ -1,6 +1,7 @@
 //! Observability: logs, metrics and certificate expiry alarms. Also contains the process hardening that disables core
 //! dumps and debugger access.
 
+pub mod dropped;
 pub mod expiry;
 pub mod exposition;
 pub mod hardening;

@@ -1,6 +1,10 @@
 //! Sends in-process requests to the HTTP API, with the user's token, address and request ID.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use axum::{
     Router,
@@ -10,7 +14,9 @@ use axum::{
 };
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_base::tls::peer::ConnectionSlot;
-use carrack_client::{Endpoint, Request, Response, acl::PermissionCheck, endpoints::CHECK_PERMISSIONS, header};
+use carrack_client::{
+    Endpoint, Request, Response, acl::PermissionCheck, endpoints::CHECK_PERMISSIONS, header, warning::WarningCode,
+};
 use carrack_http::request::source::RequestSource;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -61,6 +67,8 @@ pub(crate) struct Api<'a> {
     token: Option<Uuid>,
     /// Every read adds its omissions, so that no page can present a filtered list as complete.
     pub(crate) limits: Limits,
+    /// Whether a read has listed traffic from which a limit has dropped pairs.
+    pub(crate) is_traffic_incomplete: AtomicBool,
 }
 
 impl<'a> Api<'a> {
@@ -82,7 +90,13 @@ impl<'a> Api<'a> {
             copy(&request.parts.extensions, &mut extensions);
         }
 
-        Self { router: &ui.api, extensions, token: None, limits: Limits::default() }
+        Self {
+            router: &ui.api,
+            extensions,
+            token: None,
+            limits: Limits::default(),
+            is_traffic_incomplete: AtomicBool::new(false),
+        }
     }
 
     /// Sends a request, and returns the response if it is successful.
@@ -122,6 +136,9 @@ impl<'a> Api<'a> {
         let response = self.read_local_state(limit, request, query).await?;
         for omission in response.omissions() {
             self.limits.add(Limit::Filtered(omission));
+        }
+        if response.header_warnings().iter().any(|warning| warning.code == WarningCode::IncompleteTraffic) {
+            self.is_traffic_incomplete.store(true, Ordering::Relaxed);
         }
         Ok(response)
     }

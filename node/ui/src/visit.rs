@@ -117,6 +117,7 @@ impl<'a> Visit<'a> {
         values["path"] = json!(self.request.path());
         values["csrf"] = json!(self.csrf_token);
         values["limits"] = self.api.limits.template_values();
+        values["is_traffic_incomplete"] = json!(self.api.is_traffic_incomplete);
         values["user"] = json!({
             "accessor": self.token.accessor_id,
             "description": self.token.description,

@@ -133,7 +133,8 @@ async fn report_forged_traffic(shared: &RunContext, pod: InjectedPod, link: &Ser
         counts: Some(Counts { connections: 1, ..Counts::default() }),
         ..Sample::default()
     });
-    let report = Traffic { samples: encode(&Samples { samples: samples.into() }), ..Traffic::default() };
+    let report =
+        Traffic { samples: encode(&Samples { samples: samples.into(), ..Samples::default() }), ..Traffic::default() };
 
     loop {
         sleep(REPORT_INTERVAL).await;

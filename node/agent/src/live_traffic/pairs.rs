@@ -8,12 +8,13 @@ use carrack_base::{
     live_traffic::{Counts, Failure, Pair},
     log,
     log_limiter::LogLimiter,
+    telemetry::dropped::DroppedNamespaces,
 };
 
 use super::Activity;
 
 /// The limit of this agent, and the share that other services leave to each service.
-const PAIRS_MAX: usize = 8192;
+pub(super) const PAIRS_MAX: usize = 8192;
 const PAIRS_PER_SERVICE: usize = 512;
 /// How long a failure counts if the pair has no further traffic.
 const FAILURE_RETENTION: Duration = Duration::from_secs(300);
@@ -23,6 +24,7 @@ const RELAPSE_PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct Pairs {
     entries: BTreeMap<Pair, Entry>,
     limit: FairCounter<Name>,
+    pub(super) full_namespaces: DroppedNamespaces,
     log_limiter: LogLimiter,
 }
 
@@ -41,7 +43,12 @@ struct LastFailure {
 impl Default for Pairs {
     fn default() -> Self {
         let limit = FairCounter::new(PAIRS_MAX, PAIRS_PER_SERVICE);
-        Self { entries: BTreeMap::new(), limit, log_limiter: LogLimiter::default() }
+        Self {
+            entries: BTreeMap::new(),
+            limit,
+            full_namespaces: DroppedNamespaces::default(),
+            log_limiter: LogLimiter::default(),
+        }
     }
 }
 
@@ -52,6 +59,7 @@ impl Pairs {
         }
 
         let Some(permit) = self.limit.try_acquire(pair.service.clone()) else {
+            self.full_namespaces.insert(pair.service.namespace());
             if let Some(suppressed) = self.log_limiter.admit("full") {
                 log::warn!(service = %pair.service, suppressed, "a service has too many peers; omitting one from the live traffic");
             }

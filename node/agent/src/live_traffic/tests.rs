@@ -136,3 +136,17 @@ async fn undelivered_counts_become_a_gap_that_grows() {
     }
     assert_eq!(traffic.take_counts(), [(pair("web"), Counts::for_gap(30 * SECOND))].into());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_namespace_of_a_pair_without_room_is_reported() {
+    let traffic = LiveTraffic::default();
+    let connect = |service: &str| {
+        traffic.record(pair(service), Activity { counts: Counts::for_attempt(true), ..Activity::default() });
+    };
+
+    connect("web");
+    assert_eq!(traffic.take_full_namespaces(10), [""; 0]);
+
+    (0..pairs::PAIRS_MAX).for_each(|number| connect(&format!("web-{number}")));
+    assert_eq!(traffic.take_full_namespaces(10), ["default"]);
+}

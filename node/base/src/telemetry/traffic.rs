@@ -1,10 +1,7 @@
 //! Aggregates allowed and denied connections per client and service until they are reported. The counts come from local
 //! authorization decisions and from reports by other nodes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Bound,
-};
+use std::{collections::BTreeMap, ops::Bound};
 
 use carrack_authority::{
     access::{
@@ -17,6 +14,7 @@ use carrack_proto::convert::mesh::PortReport;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::dropped::DroppedNamespaces;
 use crate::transparent::PortUses;
 
 type Pair = (Name, SpiffeId);
@@ -28,7 +26,7 @@ pub struct Traffic {
     /// The last pair that was taken. The next report continues after it, so that busy pairs cannot starve the others.
     last_taken: Mutex<Option<Pair>>,
     /// The namespaces of the destinations whose pairs were dropped.
-    dropped: Mutex<BTreeSet<String>>,
+    dropped: Mutex<DroppedNamespaces>,
     /// The clients of a pod agent's transparent pod, with the pod's service and service account.
     ports: Mutex<Option<(Name, String, PortUses)>>,
     new_flow: Notify,
@@ -90,17 +88,14 @@ impl Traffic {
 
     /// Notes that a limit has dropped a pair whose destination is in `namespace`.
     pub fn note_dropped(&self, namespace: &str) {
-        let mut dropped = self.dropped.lock();
-        if dropped.len() < FLOWS_MAX && !dropped.contains(namespace) {
-            dropped.insert(namespace.into());
+        if self.dropped.lock().insert(namespace) {
             self.new_flow.notify_one();
         }
     }
 
     /// Removes and returns up to `limit` of the namespaces whose pairs were dropped.
     pub fn take_dropped(&self, limit: usize) -> Vec<String> {
-        let mut dropped = self.dropped.lock();
-        std::iter::from_fn(|| dropped.pop_first()).take(limit).collect()
+        self.dropped.lock().take(limit)
     }
 
     /// Removes and returns up to `limit` entries that are due to be reported. The entries take turns.
@@ -154,6 +149,8 @@ fn truncate_decider(text: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     fn connect(traffic: &Traffic, client: usize, destination: &str) {

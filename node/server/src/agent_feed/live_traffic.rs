@@ -83,6 +83,12 @@ impl LiveTrafficStore {
                 self.add(pair, &Counts::from_wire(counts), agent, now);
             }
         }
+
+        for namespace in &report.full_namespaces {
+            if let Some(service) = services.iter().find(|service| service.namespace() == namespace) {
+                self.table.lock().refused_at.insert(service.to_namespace(), now);
+            }
+        }
     }
 
     fn add(&self, pair: Pair, counts: &Counts, agent: &Name, now: Timestamp) {

@@ -145,7 +145,9 @@ fn find_gaps(state: &State, responses: &Responses, now: Timestamp) -> Gaps {
         }
 
         for namespace in &response.full_namespaces {
-            gaps.reasons.push(format!("server {server} omits pairs of the namespace {namespace}, which has too many"));
+            gaps.reasons.push(format!(
+                "server {server} or one of its agents omits pairs of the namespace {namespace}, which has too many"
+            ));
         }
     }
     gaps

@@ -1,8 +1,10 @@
-//! Pages and CLI lists report that permissions hide something, and reveal nothing about it.
+//! Pages and CLI lists report that permissions or limits hide something, and reveal nothing about it.
 
+use carrack_proto::agent::Traffic;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
+    grpc::report_as_new_agent,
     http::{Http, get, put},
     tokens::{self, team_administrator},
     wait,
@@ -152,4 +154,17 @@ fn a_local_token_does_not_present_its_datacenter_as_all_of_them() {
         let shown = page(&browser, path);
         assert!(shown.contains("cannot read the other datacenters") && !shown.contains("No problems."), "{shown}");
     }
+}
+
+#[test]
+fn the_list_of_denials_warns_after_an_agent_has_dropped_pairs() {
+    let cluster = Cluster::form(1);
+    let browser = signed_in(&cluster, &cluster.client());
+    let denials = || page(&browser, "/ui/intentions?view=denials");
+    let warns = || denials().contains("Traffic data is missing");
+    assert!(!warns());
+
+    let report = Traffic { dropped_namespaces: vec!["default".into()], ..Traffic::default() };
+    report_as_new_agent(&cluster, "n1", report).unwrap();
+    wait::until("the warning", || wait::holds(warns(), denials));
 }

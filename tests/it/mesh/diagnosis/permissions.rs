@@ -1,17 +1,13 @@
 //! A restricted token's view of a diagnosis and of the live traffic, and the limits on an agent's reports.
 
-use std::fs;
-
-use carrack_base::tls::client::ServerRoots;
 use carrack_proto::{
-    agent::{Traffic, agents_client::AgentsClient},
+    agent::Traffic,
     convert::mesh::encode,
     traffic::{Counts, Pair, Sample, Samples},
 };
 use carrack_tests::{
     discovery::{Caller, Datacenter},
-    grpc::{connect_agent, join_agent},
-    http::runtime,
+    grpc::report_as_new_agent,
     ports::free_address,
     wait,
 };
@@ -94,18 +90,10 @@ fn a_program_that_does_not_report_is_unknown_and_an_agent_reports_only_its_own_s
     let _caller = host.start_proxy("api", &format!("--upstream web={}@{}", free_address(), free_address()));
 
     // This agent has joined, but has no certificate of `web`.
-    let roots = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).unwrap();
-    let address = cluster.any().grpc.to_string();
-    let token = cluster.agent_token("intruder");
-    runtime().block_on(async {
-        let credential = join_agent(&address, &token.parse().unwrap()).await.unwrap();
-        let channel = connect_agent(&address, ServerRoots::from_pem(&roots).unwrap(), &credential).await.unwrap();
-
-        let pair = Some(Pair { service: "web".into(), ..Pair::default() });
-        let sample = Sample { pair, counts: Some(Counts { requests: 1000, ..Counts::default() }), ..Sample::default() };
-        let report = Traffic { samples: encode(&Samples { samples: vec![sample] }), ..Traffic::default() };
-        AgentsClient::new(channel).report(report).await.unwrap();
-    });
+    let pair = Some(Pair { service: "web".into(), ..Pair::default() });
+    let sample = Sample { pair, counts: Some(Counts { requests: 1000, ..Counts::default() }), ..Sample::default() };
+    let samples = encode(&Samples { samples: vec![sample], full_namespaces: vec!["default".into()] });
+    report_as_new_agent(cluster, "intruder", Traffic { samples, ..Traffic::default() }).unwrap();
 
     // Like Envoy, an application with its own TLS only requests decisions.
     let native = datacenter.add_host("n2", &[]);
@@ -122,4 +110,5 @@ fn a_program_that_does_not_report_is_unknown_and_an_agent_reports_only_its_own_s
 
     let live = cluster.carrack(&["edges", "--live", "--format", "json"]).expect_json();
     assert_eq!(live["Edges"].as_array().map(Vec::len), Some(1), "{live}");
+    assert!(!live["Gaps"].to_string().contains("omits pairs"), "{live}");
 }
