@@ -34,6 +34,7 @@ const ACTIONS_WITH_SECRETS: [&str; 5] =
 /// CVE-2020-28053 (Consul): read access to the CA configuration exposed the private key. CVE-2025-4166 (Vault): secrets
 /// in malformed requests were logged.
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
     let recovery = AgeSealer.generate().expect("failed to generate a key");
     let recipient = recovery.recipient().to_string();

@@ -32,18 +32,8 @@ impl Canary {
 
 /// CVE-2022-38149 (Consul Template): an error message included the secret that caused it.
 #[test]
-fn no_message_leaks_a_secret_passed_as_the_wrong_argument() {
-    misplace_secrets(1);
-}
-
-#[test]
 #[ignore = "run by .ci/full slow"]
-fn no_message_repeats_any_kind_of_misplaced_secret() {
-    misplace_secrets(usize::MAX);
-}
-
-/// Passes up to `kinds_per_argument` kinds of secret to each argument. Successive arguments start with different kinds.
-fn misplace_secrets(kinds_per_argument: usize) {
+fn no_message_leaks_a_secret_passed_as_the_wrong_argument() {
     let cluster = Cluster::builder(1).flags(&["--log-level", LOG_FILTER]).form();
     let server = cluster.any();
 
@@ -67,7 +57,7 @@ fn misplace_secrets(kinds_per_argument: usize) {
     let mut runs = 0;
     for (path, arguments) in inputs(&Cli::command()) {
         for argument in &arguments {
-            for secret in secrets.iter().cycle().skip(runs).take(kinds_per_argument.min(secrets.len())) {
+            for secret in &secrets {
                 if path == ["server"] && argument.get_id() == "join" && secret.text == join {
                     // Skip this case: a join token is a valid value for `--join`, so the server would join and keep
                     // running.
