@@ -183,7 +183,7 @@ pub enum CliError {
     SecretLost(#[source] io::Error),
 }
 
-/// An error with advice on what to do next. It has the message and the causes of `error`.
+/// An error with a suggested next step. It has the message and the causes of `error`.
 #[derive(Debug)]
 pub struct AdvisedError {
     error: Box<dyn Error + Send + Sync>,
@@ -237,7 +237,7 @@ impl CliError {
         Self::Usage { what: what.into(), next: next.into() }
     }
 
-    /// Creates an error that says what has failed, with `source` as its cause.
+    /// Creates an error that names the failed operation, with `source` as its cause.
     pub fn failed(what: impl Into<String>, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Failed { what: what.into(), next: None, source: Some(source.into()) }
     }

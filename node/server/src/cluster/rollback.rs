@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the state of a federated primary, whose latest rollback has ended.
+    /// Returns the state of a federated primary, whose latest rollback has finished.
     fn rolled_back_at(revision: Revision) -> State {
         let cluster = Cluster {
             id: Uuid::nil(),
